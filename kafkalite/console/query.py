@@ -3,8 +3,9 @@
 A query can then be stopped at any moment, and one that runs out of memory does not take down the console. Imports take
 most of a second, so one process starts in advance and waits for a query on its standard input. It prints one JSON value
 per line: an object with the columns, an array for each row, and an object with the outcome. A change to an updating
-result is `{"key": …, "row": […]}`, where a null row removes the key. The process exits when its standard input closes,
-which also happens when the console dies.
+result is `{"key": …, "row": […]}`, where a null row removes the key. `{"kinds": […]}` precedes a row that shows whether
+a column has numbers, times or labels. The process exits when its standard input closes, which also happens when the
+console dies.
 
 A statement first runs on a read-only connection. If it turns out to write, the outcome is `{"needs_confirmation":
 true}`, and the page asks the user before it sends the statement again.
@@ -19,6 +20,8 @@ import os
 import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncGenerator, Mapping
+from datetime import date
+from decimal import Decimal
 from threading import Thread
 from time import monotonic
 from typing import Any, Final
@@ -172,18 +175,28 @@ def _interrupt_at_eof(fd: int) -> None:
 
 def _print_rows(result: kafkalite.QueryResult) -> None:
     names = result.columns
+    kinds: list[str | None] = [None] * len(names)
     _print({"is_endless": result.is_endless, "columns": names})
+    is_truncated = False
     for count, row in enumerate(result):
-        if not names:  # they were not known before the first record
-            names = row.columns
-            _print({"is_endless": True, "columns": names})
-        if count == MAX_ROWS and not result.is_endless:
-            _print({"is_truncated": True})
-            return
+        if row.columns != names:  # they were not known before this record
+            names, kinds = row.columns, [None] * len(row.columns)
+            _print({"is_endless": result.is_endless, "columns": names})
+        if is_truncated := count == MAX_ROWS and not result.is_endless:
+            break
+        if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, row, strict=True)]):
+            kinds = known
+            _print({"kinds": kinds})
         cells = None if row.deleted else [_cell(value) for value in row]
         key = row.key
         _print(cells if key is None else {"key": key.hex(), "row": cells})
-    _print({"is_truncated": False})
+    _print({"is_truncated": is_truncated, "warnings": result.warnings})
+
+
+def _kind(value: object) -> str | None:
+    if isinstance(value, int | float | Decimal) and not isinstance(value, bool):
+        return "number"
+    return None if value is None else "time" if isinstance(value, date) else "label"
 
 
 def _print(value: object) -> None:

@@ -13,6 +13,7 @@ from kafkalite.formats.tables.registered import Schemas
 
 MAX_SCHEDULED: Final = 100
 MAX_NAMED_GROUPS: Final = 20
+COMMON_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", "max.message.bytes", "compression.type")
 RETENTION_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
 
 
@@ -49,11 +50,19 @@ class Topics:
 
     def partitions(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a topic's partitions with their offsets and sizes."""
-        return listing.page_of(one._asdict() for one in self._store.partition_stats(topic))
+        partitions = self._store.partition_stats(topic)
+        counts = [one.records for one in partitions]
+        totals = {
+            "records": None if None in counts else sum(filter(None, counts)),
+            "offsets": sum(one.end_offset - one.start_offset for one in partitions),
+        }
+        return listing.page_of(one._asdict() for one in partitions) | {"totals": totals}
 
-    def settings(self, topic: str) -> list[Row]:
-        """List a topic's settings. Values are text, because JavaScript cannot represent every 64-bit integer."""
-        return [one._asdict() for one in open_topic(self._store, topic).describe_settings()]
+    def settings(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
+        """List a topic's settings, starting with those that differ from their defaults."""
+        handle = open_topic(self._store, topic)
+        found = sorted(handle.describe_settings(), key=lambda one: (one.default in (None, one.value), _rank(one.name)))
+        return listing.page_of((one._asdict() for one in found), "name") | {"topic_id": handle.topic_id}
 
     def scheduled(self, topic: str) -> Row:
         """List the scheduled records that are due first."""
@@ -88,3 +97,7 @@ class Topics:
         """Apply retention and compaction now."""
         report = self._store.compact()
         return {"removed": report.expired + report.superseded, "freed_bytes": report.freed_bytes}
+
+
+def _rank(setting: str) -> int:
+    return COMMON_SETTINGS.index(setting) if setting in COMMON_SETTINGS else len(COMMON_SETTINGS)

@@ -1,63 +1,134 @@
-// uPlot charts that adapt to the page's width and color scheme.
-import { count, formatTime } from "./dom.js";
+// Charts that adapt to the page's width and color scheme: lines with uPlot, and horizontal bars in plain HTML.
+import { bar, h } from "./dom.js";
+import { formatTime, size } from "./format.js";
 
-const color = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
-const dark = matchMedia("(prefers-color-scheme: dark)");
-const HEIGHT = 190;
+const HEIGHT = 220;
+const FONT = "12px system-ui";
+const LABEL_GAP = 20; // pixels between two tick labels
+const COLORS = 8;
+const DASHES = [[], [8, 4], [2, 3]];
+export const MAX_SERIES = COLORS * DASHES.length;
 
 const [MINUTE, HOUR, DAY] = [60, 3600, 86400];
-const STEPS = [1, 5, 10, 30, MINUTE, 5 * MINUTE, 10 * MINUTE, 30 * MINUTE, HOUR, 2 * HOUR, 6 * HOUR, 12 * HOUR, DAY, 7 * DAY, 14 * DAY, 30 * DAY, 365 * DAY, 3650 * DAY];
+const TIME_STEPS = [1, 2, 5, 10, 30, ...[1, 2, 5, 10, 30].map((n) => n * MINUTE), ...[1, 2, 6, 12].map((n) => n * HOUR),
+  ...[1, 2, 7, 14, 30, 90, 180].map((n) => n * DAY), ...[1, 2, 5, 10, 25, 50, 100, 500, 1000, 5000].map((n) => n * 365 * DAY)];
+const INTEGER_STEPS = Array.from({ length: 20 }, (_, power) => [1, 2, 5].map((digit) => digit * 10 ** power)).flat();
+const BYTE_STEPS = Array.from({ length: 60 }, (_, power) => 2 ** power);
 
-// The tick increments of an integer axis.
-const INTEGER_STEPS = Array.from({ length: 16 }, (_, power) => [1, 2, 5].map((digit) => digit * 10 ** power)).flat();
+const dark = matchMedia("(prefers-color-scheme: dark)");
+const cssValue = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+const colorName = (index) => `--series-${(index % COLORS) + 1}`;
+const context = Object.assign(document.createElement("canvas").getContext("2d"), { font: FONT });
+const widthOf = (labels) => Math.max(0, ...labels.map((label) => context.measureText(label ?? "").width));
 
-// Tick labels in UTC, like all times on the page, with the precision that the tick increment needs.
-function times(_, ticks, axis, space, increment) {
-  const [begin, end] = increment >= DAY ? [0, 10] : increment >= MINUTE ? [11, 16] : [11, 19];
-  return ticks.map((tick) => formatTime(tick * 1000).slice(begin, end));
+const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 15 });
+const roundedFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 4, maximumFractionDigits: 2, roundingPriority: "morePrecision" });
+const isExtreme = (value) => value !== 0 && (Math.abs(value) >= 1e15 || Math.abs(value) < 1e-6);
+const tickLabel = (value) => (isExtreme(value) ? Number(value.toPrecision(12)).toExponential() : exactFormat.format(value || 0));
+const valueLabel = (value) => (isExtreme(value) ? value.toExponential(3) : roundedFormat.format(value));
+
+// The part of "2013-01-31 05:00:00" that tells ticks apart: finer for a small step, and with the date for a long span.
+function timeLabel(seconds, step, span) {
+  const [begin, end] = step >= DAY ? [0, 10] : [span > DAY ? 5 : 11, step >= MINUTE ? 16 : 19];
+  return formatTime(seconds * 1000).slice(begin, end);
+}
+
+// Keeps only every nth label if they would otherwise touch.
+function thinned(plot, ticks, labels) {
+  const distance = ticks.length > 1 ? Math.min(...ticks.slice(1).map((tick, index) => plot.valToPos(tick, "x") - plot.valToPos(ticks[index], "x"))) : Infinity;
+  const every = Math.max(1, Math.ceil((widthOf(labels) + LABEL_GAP) / Math.max(1, distance)));
+  const room = (tick) => plot.width - plot.bbox.left / devicePixelRatio - plot.valToPos(tick, "x");
+  const fits = (tick, label) => widthOf([label]) / 2 <= Math.min(room(tick), plot.width - room(tick));
+  return labels.map((label, index) => (index % every || !fits(ticks[index], label) ? null : label));
+}
+
+function shortened(text, width) {
+  let end = Math.min(text.length, 200);
+  while (end > 1 && widthOf([`${text.slice(0, end)}…`]) > width) end -= 1;
+  return end < text.length ? `${text.slice(0, end)}…` : text;
 }
 
 export class Chart {
-  // `format` formats the values of the y axis.
-  constructor(container, format = count) {
-    this.container = container;
-    this.format = format;
-    this.names = null;
-    new ResizeObserver(() => this.plot?.setSize({ width: container.clientWidth, height: HEIGHT })).observe(container);
-    dark.addEventListener("change", () => this.names && this.rebuild());
-  }
+  element = h("div", { className: "chart" });
+  #plot = null;
+  #shape = null;
 
-  // xs are ascending numbers; lines is {name: values}. With kind "label", `labels` names the x values.
-  draw(xs, lines, { kind = "time", labels = [], bars = false } = {}) {
-    const names = JSON.stringify([Object.keys(lines), kind, labels, bars]);
-    this.data = [xs, ...Object.values(lines)];
-    this.options = { names: Object.keys(lines), kind, labels, bars };
-    if (names !== this.names) this.rebuild();
-    else this.plot.setData(this.data);
-    this.names = names;
-  }
-
-  rebuild() {
-    this.plot?.destroy();
-    const { names, kind, labels, bars } = this.options;
-    const axis = { stroke: color("--muted"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false }, font: "12px system-ui" };
-    const labelOf = (value) => labels[value] ?? "";
-    const legendValue = (_, value) => (value === null || value === undefined ? "–" : this.format(value));
-    const x = kind === "label" ? { values: (_, values) => values.map(labelOf), incrs: [1, 2, 5, 10, 20, 50, 100, 200, 500] } : kind === "time" ? { values: times, space: 80, incrs: STEPS } : {};
-    const series = names.map((name, index) => {
-      const stroke = color(`--series-${(index % 8) + 1}`);
-      const paths = bars ? uPlot.paths.bars({ size: [0.7, 60] }) : undefined;
-      return { label: name, stroke, fill: names.length === 1 ? stroke + (bars ? "cc" : "22") : undefined, width: 2, value: legendValue, paths, points: { show: false } };
+  // The chart releases its resources when `signal` is aborted.
+  constructor(signal) {
+    const observer = new ResizeObserver(() => requestAnimationFrame(() => this.#plot && this.#plot.width !== this.#width && this.#rebuild()));
+    observer.observe(this.element);
+    dark.addEventListener("change", () => this.#plot && this.#rebuild(), { signal });
+    signal.addEventListener("abort", () => {
+      observer.disconnect();
+      this.#plot?.destroy();
+      this.#plot = null;
     });
-    this.plot = new uPlot({
-      width: this.container.clientWidth || 300,
+  }
+
+  get #width() {
+    return this.element.clientWidth || 300;
+  }
+
+  // `xs` are ascending numbers, or seconds since 1970 if `isTime`. `series` is a list of [name, values]. `x` and `y` name
+  // the axes. The same plot is updated in place as long as the names and options stay the same.
+  draw(xs, series, { x, y, isTime = true, isBytes = false, isScatter = false }) {
+    const isInteger = (values) => values.every((value) => value === null || value === undefined || Number.isInteger(value));
+    this.data = [xs, ...series.map(([, values]) => values)];
+    this.options = { names: series.map(([name]) => name), x, y, isTime, isBytes, isScatter, hasIntegerX: isInteger(xs), hasIntegerY: this.data.slice(1).every(isInteger) };
+    const shape = JSON.stringify(this.options);
+    if (shape === this.#shape) this.#plot?.setData(this.data);
+    else this.#rebuild();
+    this.#shape = shape;
+  }
+
+  #rebuild() {
+    this.#plot?.destroy();
+    const { names, x, y, isTime, isBytes, isScatter, hasIntegerX, hasIntegerY } = this.options;
+    const axis = { stroke: cssValue("--muted"), grid: { stroke: cssValue("--line"), width: 1 }, ticks: { show: false }, font: FONT, labelFont: FONT, labelSize: 20 };
+    const shown = (format) => (_, value) => (value === null || value === undefined ? "–" : format(value));
+    const series = names.map((label, index) => {
+      const stroke = cssValue(colorName(index));
+      const line = { width: 2, dash: DASHES[Math.floor(index / COLORS)], fill: names.length === 1 ? `${stroke}22` : undefined };
+      const isSparse = (plot, number) => isScatter || plot.data[number].filter((value) => value !== null && value !== undefined).length < 3;
+      return { label, stroke, value: shown(isBytes ? size : valueLabel), points: { show: isSparse, fill: stroke, size: 5 }, ...(isScatter ? { paths: () => null } : line) };
+    });
+    const xLabels = (plot, ticks, _, __, step) => thinned(plot, ticks, ticks.map((tick) => (isTime ? timeLabel(tick, step, plot.scales.x.max - plot.scales.x.min) : tickLabel(tick))));
+    const margin = isTime ? MINUTE : 1;
+    this.#plot = new uPlot({
+      width: this.#width,
       height: HEIGHT,
-      padding: [null, 32, null, null], // room for the last tick label
-      scales: { x: { time: kind === "time", ...(bars ? { range: (_, low, high) => [low - 0.5, high + 0.5] } : {}) }, y: { range: (_, low, high) => [Math.min(0, low), high > 0 ? high * 1.1 : 1] } },
-      axes: [{ ...axis, ...x, size: 30, grid: { show: false } }, { ...axis, size: 70, ...(this.format === count ? { incrs: INTEGER_STEPS } : {}), values: (_, values) => values.map((value) => this.format(value)) }],
-      series: [kind === "label" ? { label: "x", value: (_, value) => labelOf(value) } : kind === "time" ? { label: "time", value: (_, value) => (value ? formatTime(value * 1000).slice(0, 19) : "–") } : { label: "x" }, ...series],
+      padding: [12, 24, 0, 0],
+      scales: {
+        x: { time: isTime, range: (plot, low, high) => (plot.data[0][0] === plot.data[0].at(-1) ? [(plot.data[0][0] ?? Date.now() / 1000) - margin, (plot.data[0][0] ?? Date.now() / 1000) + margin] : [low, high]) },
+        y: { range: (_, low, high) => [Math.min(0, low * 1.1), high > 0 ? high * 1.1 : low < 0 ? 0 : 1] },
+      },
+      axes: [
+        { ...axis, label: shortened(x, this.#width / 2), size: 26, space: 70, grid: { show: false }, values: xLabels, ...(isTime ? { incrs: TIME_STEPS } : hasIntegerX && { incrs: INTEGER_STEPS }) },
+        { ...axis, label: shortened(y, HEIGHT - 70), size: (_, labels) => widthOf(labels ?? []) + 14, values: (_, ticks) => ticks.map(isBytes ? size : tickLabel), ...(hasIntegerY && { incrs: isBytes ? BYTE_STEPS : INTEGER_STEPS }) },
+      ],
+      series: [{ label: x, value: shown(isTime ? (value) => formatTime(value * 1000).slice(0, 19) : valueLabel) }, ...series],
       tzDate: (seconds) => uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC"),
       cursor: { drag: { x: false, y: false } },
-    }, this.data, this.container);
+    }, this.data, this.element);
   }
+}
+
+// Horizontal bars, one per line, so that their labels cannot overlap. `bars` is a list of [label, number of its series,
+// value]. Consecutive bars with the same label form a group.
+export function barChart(bars, seriesNames, { x, y }) {
+  const values = bars.map(([, , value]) => value ?? 0);
+  const [low, high] = [Math.min(0, ...values), Math.max(0, ...values)];
+  const at = (value) => (value - low) / (high - low || 1);
+  const color = (index) => `color-mix(in srgb, var(${colorName(index)}) ${100 - 30 * Math.floor(index / COLORS)}%, transparent)`;
+  return [
+    h("div", { className: "bars", role: "table", ariaLabel: `${y} by ${x}` },
+      h("div", { className: "axes", role: "row" }, h("span", { role: "columnheader" }, x), h("span", { role: "columnheader" }, y)),
+      bars.map(([label, series, value], index) => {
+        const isContinued = seriesNames.length > 1 && bars[index - 1]?.[0] === label;
+        return h("div", { className: isContinued ? "continued" : "", role: "row", title: seriesNames.length > 1 ? `${label}, ${seriesNames[series]}` : label },
+          h("span", { role: "rowheader" }, isContinued ? "" : label), bar(at(Math.min(0, value)), at(Math.max(0, value)), color(series)),
+          h("span", { className: "number", role: "cell" }, value === null ? "null" : valueLabel(value)));
+      })),
+    seriesNames.length > 1 && h("p", { className: "legend" }, seriesNames.map((name, index) => h("span", {}, h("i", { style: `background: ${color(index)}` }), name))),
+  ];
 }

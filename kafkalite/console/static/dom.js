@@ -1,84 +1,101 @@
-// Elements, formatting and requests. Data from a store always enters the page as text, never as markup.
+// Elements. Data from a store always enters the page as text, never as markup.
 
+const HANDLERS = ["onclick", "onkeydown", "onchange"];
+const present = (children) => children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
+
+// Creates an element. Children may be nested in arrays; null, undefined and false are left out.
 export function h(tag, properties = {}, ...children) {
   const element = document.createElement(tag);
+  element.append(...present(children));
   for (const [name, value] of Object.entries(properties)) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
-    else if (name in element && name !== "list") element[name] = value;
+    if (name in element && name !== "list") element[name] = value;
     else element.setAttribute(name, value);
   }
-  element.append(...children.flat().filter((child) => child !== null && child !== undefined));
   return element;
 }
 
-export const panel = (title, ...children) => h("section", { className: "panel" }, h("h2", {}, title), ...children);
+export const fill = (parent, ...children) => parent.replaceChildren(...present(children));
 
-export const field = (label, control) => h("label", {}, h("span", {}, label), control);
+// Like `fill`, but changes only what differs, so that an update keeps the focus, the selection and the scroll position.
+export function patch(parent, ...children) {
+  const wanted = present(children).map((child) => (child instanceof Node ? child : new Text(child)));
+  wanted.forEach((node, index) => {
+    const old = parent.childNodes[index];
+    if (!old) parent.append(node);
+    else if (old.nodeName !== node.nodeName) old.replaceWith(node);
+    else if (node instanceof Element) update(old, node);
+    else if (old.data !== node.data) old.data = node.data;
+  });
+  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
+}
 
-export const select = (options, properties = {}) =>
-  h("select", properties, Object.entries(options).map(([value, text]) => h("option", { value }, text)));
+function update(old, element) {
+  for (const name of old.getAttributeNames()) if (!element.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of element.attributes) {
+    if (old.getAttribute(name) === value) continue;
+    if (name === "style") old.style.cssText = value; // the content security policy forbids the attribute
+    else old.setAttribute(name, value);
+  }
+  for (const name of HANDLERS) old[name] = element[name];
+  if (old.type === "checkbox") old.checked = element.checked;
+  patch(old, [...element.childNodes]);
+}
+
+export const panel = (title, ...children) => h("section", { className: "panel" }, title && h("h2", {}, title), children);
+export const note = (...children) => h("p", { className: "note" }, children);
+export const empty = (...children) => h("p", { className: "nothing" }, children);
+export const code = (text) => h("code", {}, text);
+export const badge = (text, tone = "") => h("span", { className: `badge ${tone}` }, text);
+export const button = (text, onclick, className = "") => h("button", { type: "button", onclick, className }, text);
+export const input = (properties = {}) => h("input", { autocomplete: "off", spellcheck: false, ...properties });
+export const checkbox = (label, properties) => h("label", { className: "check" }, h("input", { type: "checkbox", ...properties }), label);
+
+// A control with a visible label. The label is also its accessible name, which would otherwise include a select's options.
+export function field(label, control, className = "") {
+  control.ariaLabel = label;
+  return h("label", { className: `field ${className}` }, h("span", {}, label), control);
+}
+
+// `options` is a list of [value, text]. A `value` that is not among them selects the first.
+export function select(options, { value, ...properties } = {}) {
+  const element = h("select", properties, options.map(([each, text]) => h("option", { value: each }, text)));
+  if (options.some(([each]) => String(each) === String(value))) element.value = value;
+  return element;
+}
+
+// The heading of a screen. `parent` is the [title, link] of the list that it belongs to.
+export const heading = (title, parent, ...more) => h("div", { className: "heading" },
+  h("h1", {}, parent && [h("a", { href: parent[1] }, parent[0]), h("span", { className: "slash" }, "/")], title), more);
+
+export const href = (path, params = {}) => `#${path.map(encodeURIComponent).join("/")}${Object.keys(params).length ? `?${new URLSearchParams(params)}` : ""}`;
+export const link = (screen, name, ...rest) => h("a", { href: href([screen, name, ...rest]) }, name);
 
 // A table. Each column is [title, value of a row, class of its cells]; a value is a string or an element.
 export function table(columns, rows, onOpen) {
-  const open = (row, event) => event.key === undefined || event.key === "Enter" ? onOpen(row, event) : undefined;
-  const body = rows.map((row) =>
-    h("tr", onOpen ? { tabIndex: 0, onclick: (event) => open(row, event), onkeydown: (event) => open(row, event) } : {},
-      columns.map(([, value, kind = ""]) => h("td", { className: kind }, value(row) ?? "–"))));
   return h("div", { className: "scroll" }, h("table", {},
     h("thead", {}, h("tr", {}, columns.map(([title, , kind = ""]) => h("th", { className: kind, scope: "col" }, title)))),
-    h("tbody", {}, body)));
+    h("tbody", {}, rows.map((row) => tableRow(columns, row, onOpen)))));
 }
 
-export function tiles(values) {
-  return h("dl", { className: "tiles" },
-    Object.entries(values).filter(([, value]) => value !== null).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
-}
-
-const numberFormat = new Intl.NumberFormat("en");
-export const count = (value) => (value === null || value === undefined ? null : numberFormat.format(Math.round(value)));
-
-export function size(bytes) {
-  if (bytes === null || bytes === undefined) return null;
-  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-  let unit = 0;
-  while (bytes >= 1024 && unit < units.length - 1) [bytes, unit] = [bytes / 1024, unit + 1];
-  return `${unit && bytes < 100 ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
-}
-
-export function formatTime(milliseconds) {
-  const time = new Date(milliseconds);
-  return Number.isNaN(time.getTime()) ? String(milliseconds) : time.toISOString().replace("T", " ").replace("Z", "");
-}
-
-export const UNREACHABLE = "The console is not responding. Is `kafkalite console` still running?";
-
-const apiUrl = (path, params) => `/api/${path}?${new URLSearchParams(params)}`;
-export const valueUrl = (params) => apiUrl("value", params);
-
-export async function request(path, params = {}, body = undefined) {
-  const options = body === undefined ? {} : { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } };
-  let response;
-  try {
-    response = await fetch(apiUrl(path, params), options);
-  } catch {
-    throw new Error(UNREACHABLE);
+export function tableRow(columns, row, onOpen) {
+  function open(event) {
+    const isSelecting = event.type === "click" && !getSelection().isCollapsed;
+    if ((event.key ?? "Enter") !== "Enter" || isSelecting || event.target.closest("a, button, input")) return;
+    event.preventDefault();
+    onOpen(row);
   }
-  const text = await response.text();
-  if (response.ok) return JSON.parse(text);
-  let message = text;
-  try {
-    message = JSON.parse(text).error;
-  } catch { /* plain text, shown as it is */ }
-  throw new Error(message);
+  return h("tr", onOpen ? { tabIndex: 0, onclick: open, onkeydown: open } : {},
+    columns.map(([, value, kind = ""]) => h("td", { className: kind }, value(row) ?? "–")));
 }
 
-// Opens an event stream; returns a function that closes it. `onEnd` is called if the connection breaks. Unless it returns
-// true, the stream does not reconnect.
-export function listen(path, params, onEvent, onEnd) {
-  const source = new EventSource(apiUrl(path, params));
-  source.onmessage = (event) => onEvent(JSON.parse(event.data));
-  source.onerror = () => {
-    if (!onEnd()) source.close();
-  };
-  return () => source.close();
+// Labeled values; those that are null are left out.
+export function tiles(values, className = "tiles") {
+  return h("dl", { className },
+    Object.entries(values).filter(([, value]) => value !== null && value !== undefined).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+}
+
+// A horizontal bar that covers the fractions `from` to `to` of its track.
+export function bar(from, to, color = "var(--series-1)") {
+  const style = `margin-left: ${from * 100}%; width: ${(to - from) * 100}%; background: ${color}`;
+  return h("span", { className: "track" }, h("span", { style }));
 }

@@ -1,54 +1,158 @@
-// Groups: members, offsets and lag.
+// The list of groups, the page of one group, and the reset of its offsets.
+import { request } from "./api.js";
 import { Chart } from "./chart.js";
-import { count, h, panel, table } from "./dom.js";
+import { ask, facts, notify } from "./dialog.js";
+import { badge, button, field, h, heading, href, input, link, note, panel, patch, select, table, tiles } from "./dom.js";
+import { count, names, plural, rate } from "./format.js";
+import { listing } from "./listing.js";
 
-export function show(container, state, { argument }) {
-  const chartArea = h("div", { className: "chart" });
-  const list = h("div");
-  const details = h("div");
-  container.append(panel("Lag over time", chartArea), panel("Groups", list), details);
-  const chart = new Chart(chartArea);
+const POSITIONS = [["earliest", "the earliest offset"], ["latest", "the latest offset"], ["time", "a time (UTC)"], ["offset", "an offset"], ["shift", "the current offset, shifted"]];
+const MAX_PREVIEW_ROWS = 200;
 
-  function update({ view, history }) {
-    const names = view.groups.slice(0, 8).map((one) => one.group);
-    chartArea.parentElement.hidden = !names.length;
-    if (names.length) {
-      const lines = names.map((name) => [name, history.map((one) => one.lags[name] ?? null)]);
-      chart.draw(history.map((one) => one.time), Object.fromEntries(lines));
-    }
-    const focused = list.querySelector("a:focus")?.textContent;
-    list.replaceChildren(view.groups.length ? table([
-      ["Group", (one) => h("a", { href: `#groups/${encodeURIComponent(one.group)}` }, one.group), "name"],
-      ["State", (one) => h("span", { className: `badge ${one.state.toLowerCase()}` }, one.state)],
-      ["Type", (one) => one.type, "wide"],
-      ["Members", (one) => count(one.members), "number"],
-      ["Lag", (one) => count(one.lag), "number"],
-      ["Records/s", (one) => count(one.records_per_s), "number wide"],
-    ], view.groups) : h("p", { className: "empty" }, "There are no groups yet."),
-    view.group_count > view.groups.length ? h("p", { className: "note" }, `Showing the ${view.groups.length} of ${count(view.group_count)} groups with the highest lag.`) : "");
-    if (focused) [...list.querySelectorAll("a")].find((link) => link.textContent === focused)?.focus();
-    const group = view.groups.find((one) => one.group === argument) ?? (argument ? null : view.groups[0]);
-    details.replaceChildren(...(group ? describe(group) : []));
-  }
+const stateBadge = (state) => badge(state, { Stable: "", Empty: "neutral" }[state] ?? "warning");
 
-  return { update };
+export function show(container, route) {
+  if (route.path[1]) return showGroup(container, route, route.path[1]);
+  const lag = lagChart(route);
+  return container.append(heading("Groups"), panel(null, groupList(route, null, lag.draw)), lag.element);
 }
 
-function describe(group) {
-  return [
-    panel(`Members of ${group.group}`, group.member_list.length ? table([
-      ["Member", (one) => one.id, "name"],
-      ["Client", (one) => one.client || null, "wide"],
-      ["Host", (one) => one.host || null],
-      ["Partitions", (one) => count(one.partitions), "number"],
-    ], group.member_list) : h("p", { className: "empty" }, "This group has no active members.")),
-    panel(`Partitions of ${group.group}`, table([
-      ["Topic", (one) => one.topic, "name"],
-      ["Partition", (one) => String(one.partition), "number"],
-      ["Committed", (one) => count(one.committed), "number"],
-      ["End", (one) => count(one.end), "number wide"],
-      ["Lag", (one) => count(one.lag), "number"],
-      ["Member", (one) => one.owner, "wide name"],
-    ], group.partitions)),
-  ];
+function lagChart(route) {
+  const chart = new Chart(route.signal);
+  const element = panel("Lag", chart.element);
+  element.hidden = true;
+  return { element, draw({ history: { time, lags } }) {
+    element.hidden = time.length < 2 || !lags.some(([, values]) => values.some((value) => value !== null));
+    if (!element.hidden) chart.draw(time, lags, { x: "Time (UTC)", y: "Lag (offsets)" });
+  } };
+}
+
+// All groups, or those that read a topic.
+export function groupList(route, topic, onLoad) {
+  return listing(route, "groups", {
+    args: () => ({ topic }),
+    searchLabel: "Find a group",
+    columns: () => [
+      ["Group", (one) => link("groups", one.group), "name", "group"],
+      ["State", (one) => stateBadge(one.state), "", "state"],
+      ["Type", (one) => one.type, "wide", "type"],
+      ["Members", (one) => count(one.members), "number wide", "members"],
+      [topic ? "Lag in this topic" : "Lag", (one) => count(one.lag), "number", "lag"],
+      !topic && ["Offsets/s", (one) => rate(Math.max(0, one.records_per_s)), "number wide", "records_per_s"],
+    ],
+    onOpen: (one) => { location.hash = href(["groups", one.group]); },
+    nothing: ({ status }) => (status.age === null ? "" : topic ? "No group reads this topic." : "There are no groups yet."),
+    onLoad,
+  });
+}
+
+function showGroup(container, route, group) {
+  const [summary, actions, lag] = [h("div", { className: "summary" }), h("div", { className: "buttons" }), lagChart(route)];
+  const offsets = listing(route, "offsets", {
+    args: () => ({ group }),
+    columns: ({ type }) => [
+      ["Topic", (one) => link("topics", one.topic), "name", "topic"],
+      ["Partition", (one) => String(one.partition), "number", "partition"],
+      [type === "Share" ? "Start offset" : "Committed", (one) => one.committed !== null
+        && h("a", { href: href(["topics", one.topic, "records"], { partition: one.partition, from: "offset", offset: one.committed }) }, String(one.committed)) || null, "number", "committed"],
+      ["End offset", (one) => String(one.end), "number wide", "end"],
+      ["Lag", (one) => count(one.lag), "number", "lag"],
+      ...(type === "Share"
+        ? [["In flight", (one) => count(one.in_flight), "number wide", "in_flight"], ["Delayed", (one) => count(one.delayed), "number wide", "delayed"]]
+        : [["Member", (one) => one.owner, "wide name", "owner"]]),
+    ],
+    nothing: () => "This group has no offsets.",
+  });
+  const members = listing(route, "members", {
+    args: () => ({ group }),
+    prefix: "members_",
+    columns: () => [
+      ["Member", (one) => one.member, "name", "member"],
+      ["Client", (one) => one.client || null, "wide name", "client"],
+      ["Host", (one) => one.host || null, "name", "host"],
+      ["Partitions", (one) => count(one.partitions), "number", "partitions"],
+    ],
+    nothing: () => "This group has no active members.",
+  });
+  container.append(heading(group, ["Groups", "#groups"], actions), summary, lag.element, panel("Offsets", offsets), panel("Members", members));
+  route.poll("group", () => ({ group }), (info) => {
+    patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: count(info.lag), Assignor: info.assignor || null }, "facts"));
+    patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(group, info), "danger quiet")]);
+    lag.draw(info);
+  });
+}
+
+const membersWarning = ({ members }) => members > 0
+  && h("p", { className: "alert" }, `This group has ${plural(members, "active member")}. Stop its consumers first, or the change is refused.`);
+
+function remove(group, info) {
+  ask({
+    title: `Delete the group ${group}?`,
+    action: "Delete group",
+    isDestructive: true,
+    body: [membersWarning(info), facts(
+      `This deletes its offsets in ${plural(info.partitions, "partition")}${info.topics.length ? ` of ${names(info.topics)}` : ""}.`,
+      "A consumer that joins it again starts as in a new group, and may process records again or skip some.")],
+    async submit() {
+      await request("delete_group", { group });
+      notify(`Deleted the group ${group}.`);
+      location.hash = "#groups";
+    },
+  });
+}
+
+function reset(route, group, info) {
+  const topic = select([["", "all topics"], ...info.topics.map((name) => [name, name])]);
+  const partition = input({ type: "number", min: 0, placeholder: "all" });
+  const values = {
+    time: field("Time", input({ type: "datetime-local", step: 1, value: new Date(Date.now() - 3600000).toISOString().slice(0, 16) })),
+    offset: field("Offset", input({ inputMode: "numeric", value: "0" })),
+    shift: field("Shift by (negative to go back)", input({ value: "-1" })),
+  };
+  const choose = () => Object.entries(values).forEach(([name, element]) => { element.hidden = name !== to.value; });
+  const to = select(POSITIONS, { onchange: choose });
+  choose();
+  ask({
+    title: `Reset the offsets of ${group}`,
+    action: "Preview",
+    body: [membersWarning(info), h("div", { className: "fields" }, field("Topic", topic, "broad"), field("Partition", partition, "narrow")), h("div", { className: "fields" }, field("Reset to", to), Object.values(values))],
+    async submit() {
+      const value = values[to.value]?.lastChild.value ?? "";
+      const changes = await request("preview_reset", { group, to: to.value, value, topic: topic.value || null, partition: partition.value ? partition.valueAsNumber : null });
+      return confirmReset(route, group, info, changes);
+    },
+  });
+}
+
+function confirmReset(route, group, info, changes) {
+  const sum = (sign) => changes.reduce((total, one) => total + Math.max(0, sign * one.shift), 0);
+  const [repeated, skipped] = [sum(-1), sum(1)];
+  const largest = changes.length > MAX_PREVIEW_ROWS ? changes.toSorted((a, b) => Math.abs(b.shift) - Math.abs(a.shift)).slice(0, MAX_PREVIEW_ROWS) : changes;
+  return ask({
+    title: `Reset ${plural(changes.length, "partition")} of ${group}?`,
+    action: "Reset offsets",
+    isDestructive: true,
+    body: [
+      membersWarning(info),
+      facts(
+        repeated > 0 && `The group goes back by ${plural(repeated, "offset")}, and processes those records again.`,
+        skipped > 0 && `The group skips ${plural(skipped, "offset")}, and never processes those records.`,
+        !repeated && !skipped && "No position changes.",
+        info.type === "Share" && "A share group delivers all records from these offsets on, even those that it has already processed."),
+      h("div", { className: "limited" }, table([
+        ["Topic", (one) => one.topic, "name"],
+        ["Partition", (one) => String(one.partition), "number"],
+        ["Current", (one) => one.committed?.toString(), "number"],
+        ["New", (one) => h("b", {}, String(one.offset)), "number"],
+        ["Change", (one) => (one.shift > 0 ? "+" : "") + count(one.shift), "number wide"],
+        ["New lag", (one) => count(one.lag), "number wide"],
+      ], largest)),
+      largest.length < changes.length && note(`Showing the ${count(largest.length)} largest changes.`),
+    ],
+    async submit() {
+      await request("reset_offsets", { group, changes });
+      notify(`Reset ${plural(changes.length, "partition")} of ${group}.`);
+      route.refresh();
+    },
+  });
 }

@@ -1,51 +1,32 @@
-// The frame of the page: navigation, the metrics stream, and keyboard shortcuts.
-import { UNREACHABLE, request, h, listen } from "./dom.js";
-import * as cleaner from "./cleaner.js";
+// The frame of the page: navigation and keyboard shortcuts.
+import { rememberToken, request } from "./api.js";
+import { badge, fill, h } from "./dom.js";
 import * as groups from "./groups.js";
-import * as messages from "./messages.js";
+import * as overview from "./overview.js";
+import * as queries from "./queries.js";
+import { Route, showError } from "./route.js";
+import * as schemas from "./schemas.js";
 import * as sql from "./sql.js";
 import * as topics from "./topics.js";
 
-const SCREENS = { topics, messages, groups, cleaner, sql };
-const HISTORY_POINTS = 900;
+// A screen's `show` takes its container and the route.
+const SCREENS = new Map(Object.entries({ topics, groups, schemas, queries, sql, overview }));
 const container = document.getElementById("screen");
-const errorBanner = document.getElementById("error");
-const state = { about: null, view: null, history: [] };
-let current = null;
+const links = [...document.querySelectorAll("#screens a")];
+let route = null;
 
-function showError(error) {
-  errorBanner.hidden = !error;
-  errorBanner.textContent = error ? error.message ?? error : "";
-}
-
-// A screen's `show` takes its container, the state, and the rest of the URL fragment. It returns the optional
-// callbacks `update`, for new metrics, and `end`.
-function show() {
-  const [name, ...rest] = location.hash.slice(1).split("/");
-  const screen = SCREENS[name] ? name : "topics";
-  current?.end?.();
-  showError(null);
-  for (const link of document.querySelectorAll("nav a")) {
-    if (link.hash === `#${screen}`) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
+function show(about) {
+  const previous = route?.path ?? [];
+  route?.leave();
+  route = new Route(about, location.hash);
+  const screen = SCREENS.has(route.path[0]) ? route.path[0] : "topics";
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  for (const link of links) link.ariaCurrent = link.hash === `#${screen}` ? "page" : null;
+  document.title = `${route.path[1] ?? links.find((link) => link.ariaCurrent).textContent} · ${about.store}`;
+  if (previous[0] !== route.path[0] || previous[1] !== route.path[1]) scrollTo(0, 0);
   container.className = screen;
   container.replaceChildren();
-  document.title = `${screen === "sql" ? "SQL" : screen[0].toUpperCase() + screen.slice(1)} · ${state.about.store}`;
-  current = SCREENS[screen].show(container, state, { showError, argument: decodeURIComponent(rest.join("/")) });
-  if (state.view) current.update?.(state);
-}
-
-function receive(view) {
-  if (errorBanner.textContent === UNREACHABLE) showError(null);
-  if (view.history) state.history = view.history;
-  else if (view.point) state.history = [...state.history, view.point].slice(-HISTORY_POINTS);
-  if (view.error) return showError(view.error);
-  if (!view.topics) return undefined;
-  state.view = view;
-  state.about.topics = view.topics.map((one) => one.topic);
-  // Do not redraw during a click, or while text is selected.
-  return document.querySelector(":active") || !getSelection().isCollapsed ? undefined : current.update?.(state);
+  SCREENS.get(screen).show(container, route);
 }
 
 function move(event, step) {
@@ -58,8 +39,8 @@ function move(event, step) {
 }
 
 document.addEventListener("keydown", (event) => {
-  if (event.target.closest("input, textarea, select, dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
-  const link = document.querySelectorAll("nav a")[Number(event.key) - 1];
+  if (event.target.closest("input, textarea, select") || document.querySelector("dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
+  const link = links[Number(event.key) - 1];
   if (link) location.hash = link.hash;
   else if (event.key === "ArrowDown" || event.key === "j") move(event, 1);
   else if (event.key === "ArrowUp" || event.key === "k") move(event, -1);
@@ -69,19 +50,15 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-history.replaceState(null, "", location.pathname + location.hash); // without the token
 try {
-  state.about = await request("store");
-  const name = state.about.store.split("/").pop(); // a phone has no room for more
-  document.getElementById("store").replaceChildren(
-    h("span", { className: "path", title: state.about.store }, h("span", { className: "wide" }, state.about.store.slice(0, -name.length)), name),
-    h("span", { className: "badge" }, state.about.write ? "read-write" : "read-only"));
-  addEventListener("hashchange", show);
-  show();
-  listen("metrics", {}, receive, () => {
-    showError(UNREACHABLE);
-    return true;
-  });
+  const about = await request("about");
+  rememberToken();
+  const name = about.store.replace(/[/\\]$/, "").split(/[/\\]/).pop(); // a phone has no room for more
+  const mode = about.write ? badge("read-write", "warning") : badge("read-only");
+  mode.title = about.write ? "" : "Start the console with --write to make changes";
+  fill(document.getElementById("store"), h("span", { className: "path", title: about.store }, about.is_remote ? about.store : name), mode);
+  addEventListener("hashchange", () => show(about));
+  show(about);
 } catch (error) {
   showError(error);
 }

@@ -1,180 +1,283 @@
-// Messages: search a topic from a position, or follow it.
-import { UNREACHABLE, request, count, field, h, listen, formatTime, panel, select, size, table, valueUrl } from "./dom.js";
+// The records of a topic: search from a position, follow, open one, and append.
+import { request, requestBlob, sleep } from "./api.js";
+import { ask, copyButton, notify, openDialog } from "./dialog.js";
+import { badge, button, checkbox, empty, field, fill, h, input, note, panel, select, table, tableRow } from "./dom.js";
+import { count, formatTime, plural, size } from "./format.js";
+import { highlight, patternOf, rendered } from "./highlight.js";
+import { showError } from "./route.js";
 
-const MAX_ROWS = 1000;
 const PAGE = 100;
-const TYPES = { auto: "auto-detect", json: "JSON", text: "text", int: "64-bit integer", msgpack: "MessagePack", hex: "bytes" };
+const MAX_FOLLOWED_ROWS = 200;
+const MAX_ROWS = 1000;
+const FOLLOW_MS = 500;
+const STARTS = [["newest", "newest first"], ["oldest", "oldest first"], ["offset", "an offset"], ["time", "a time (UTC)"]];
+const TYPES = [["auto", "auto-detect"], ["json", "JSON"], ["text", "text"], ["int", "64-bit integer"], ["msgpack", "MessagePack"], ["hex", "hexadecimal"]];
 
-export function show(container, state, { argument, showError }) {
-  const names = state.about.topics;
-  const busiest = state.view?.topics[0]?.topic ?? names[0] ?? "";
-  const topic = h("input", { list: "names", value: argument || busiest, required: true, autocomplete: "off" });
-  const from = select({ newest: "newest first", oldest: "oldest first", offset: "an offset", time: "a time (UTC)" }, { onchange: choose });
-  const offset = h("input", { type: "number", min: 0, value: 0 });
-  const time = h("input", { type: "datetime-local", step: 1 });
-  const partition = h("input", { type: "number", min: 0, placeholder: "all" });
-  const key = h("input", { placeholder: "exact key", autocomplete: "off" });
-  const text = h("input", { type: "search", placeholder: "in key, value or headers" });
-  const type = select(TYPES);
-  const start = h("button", { type: "submit", className: "main" }, "Search");
-  const live = h("button", { type: "button", ariaPressed: "false", onclick: () => follow() }, "Follow live");
-  const status = h("p", { className: "note", role: "status" });
-  const more = h("button", { type: "button", hidden: true, onclick: () => search(false) }, "More");
-  const results = h("div");
-  const at = { offset: field("Offset", offset), time: field("Time", time) };
-  const form = h("form", { className: "filters", onsubmit: (event) => { event.preventDefault(); search(true); } },
-    field("Topic", topic), field("From", from), at.offset, at.time, field("Partition", partition), field("Key", key),
-    field("Text", text), field("Values as", type), h("div", { className: "buttons" }, start, live),
-    h("datalist", { id: "names" }, names.map((value) => h("option", { value }))));
-  container.append(panel("Messages", form, state.about.write ? appendForm() : null), h("section", { className: "panel" }, status, results, more));
+export function showRecords(container, route, topic, onDeadLetter) {
+  const filters = filterForm(route, () => run(search));
+  const start = h("button", { className: "main" }, "Search");
+  const stop = button("Stop", () => halt("Stopped. "));
+  const live = h("button", { type: "button", onclick: () => (live.ariaPressed === "true" ? halt("Stopped. ") : run(follow)) }, "Follow live");
+  const more = button("Load more", () => run(search, true));
+  const [status, results] = [h("span", { className: "note", role: "status" }), h("div", { className: "records" })];
+  const chooser = columnChooser(route, () => run(live.ariaPressed === "true" ? follow : search));
+  filters.form.append(h("div", { className: "buttons" }, start, live));
+  container.append(panel(null, filters.form), panel(null, h("div", { className: "toolbar" }, status, stop, chooser.toggle), chooser.element, results, h("div", { className: "pager" }, more)));
 
-  let rows = [];
-  let cursor = null;
-  let stop = null; // stops the current search or live stream
-  let searched = 0;
-  choose();
-  if (topic.value) search(true);
-
-  function choose() {
-    at.offset.hidden = from.value !== "offset";
-    at.time.hidden = from.value !== "time";
+  let controller = new AbortController();
+  let visit = null; // the current search: its selection, its table and how far it has come
+  route.signal.addEventListener("abort", () => controller.abort());
+  route.onAppend = () => live.ariaPressed === "true" || run(search);
+  run(route.get("follow") ? follow : search);
+  if (/^\d+-\d+$/.test(route.get("record"))) {
+    const [partition, offset] = route.get("record").split("-").map(Number);
+    open({ partition, offset });
   }
 
-  function parameters() {
-    const chosen = { offset: offset.value || "0", time: time.value || "1970-01-01T00:00" }[from.value] ?? from.value;
-    return { topic: topic.value, from: chosen, partition: partition.value, key: key.value, text: text.value, type: type.value };
+  async function open({ partition, offset }) {
+    try {
+      const dialog = await openRecord(topic, partition, offset, visit.selection, route.signal);
+      route.set({ record: `${partition}-${offset}` });
+      dialog.addEventListener("close", () => route.set({ record: "" }));
+    } catch (error) {
+      showError(error);
+    }
   }
 
-  function halt() {
-    stop?.();
-    stop = null;
-    start.textContent = "Search";
-    live.ariaPressed = "false";
-    live.textContent = "Follow live";
-  }
-
-  // Search until there is a page of matches. Each request takes at most a second, so progress can be shown.
-  async function search(restart) {
-    const wasSearching = stop !== null && start.textContent === "Stop";
-    halt();
-    if (wasSearching) return showStatus("Stopped. ", true);
-    if (restart) [rows, cursor, searched] = [[], null, 0];
-    const targetCount = rows.length + PAGE;
-    const params = parameters();
-    let isActive = true;
-    stop = () => { isActive = false; };
-    start.textContent = "Stop";
-    more.hidden = true;
+  async function run(task, isContinuing = false) {
+    controller.abort();
+    const { signal } = controller = new AbortController();
+    if (!isContinuing) {
+      const selection = { ...filters.selection(), columns: route.params.getAll("column") };
+      const columns = columnsOf(selection);
+      visit = { selection, columns, cursor: null, topicId: null, searched: 0, remaining: 0, found: 0, isFollowing: task === follow, table: table(columns, []) };
+      fill(results, visit.table);
+    }
+    route.set({ follow: visit.isFollowing && "1" });
+    [live.ariaPressed, stop.hidden, more.hidden] = [String(visit.isFollowing), visit.isFollowing, true];
+    status.textContent = "Searching …";
     showError(null);
     try {
-      let result;
-      do {
-        result = await request("messages", cursor ? { ...params, cursor: JSON.stringify(cursor) } : params);
-        if (!isActive) return undefined;
-        cursor = result.cursor;
-        searched += result.searched;
-        rows.push(...result.records);
-        draw();
-        showStatus(result.is_finished ? "" : "Searching … ", false);
-      } while (!result.is_finished && rows.length < targetCount);
-      halt();
-      showStatus("", !result.is_finished);
+      await task(signal);
+      halt("");
     } catch (error) {
-      if (!isActive) return undefined;
-      halt();
+      if (signal.aborted) return;
+      halt("");
       status.textContent = "";
       showError(error);
     }
-    return undefined;
   }
 
-  function showStatus(prefix, hasMore) {
-    status.textContent = `${prefix}${count(rows.length)} shown, ${count(searched)} searched.`;
-    more.hidden = !hasMore;
+  function halt(prefix) {
+    controller.abort();
+    if (visit.isFollowing) route.set({ follow: "" });
+    [live.ariaPressed, stop.hidden, more.hidden] = ["false", true, visit.isFollowing || !visit.remaining];
+    if (!visit.found && !visit.remaining && visit.cursor && !visit.isFollowing) fill(results, empty(visit.selection.key || visit.selection.text ? "No record matches." : "There are no records here."));
+    showStatus(prefix);
   }
 
-  function follow() {
-    const wasFollowing = live.ariaPressed === "true";
-    halt();
-    if (wasFollowing) return;
-    showError(null);
-    rows = [];
-    more.hidden = true;
-    live.ariaPressed = "true";
-    live.textContent = "Stop following";
-    status.textContent = "Waiting for new records …";
-    draw();
-    stop = listen("follow", { ...parameters(), from: "newest" }, ({ records, error }) => {
-      if (error) {
-        halt();
-        return showError(error);
-      }
-      rows = [...records.reverse(), ...rows].slice(0, MAX_ROWS);
-      status.textContent = `Following: ${count(rows.length)} new records shown.`;
-      return draw();
-    }, () => {
-      halt();
-      showError(UNREACHABLE);
+  function showStatus(prefix) {
+    const { found, searched, remaining, selection, isFollowing } = visit;
+    const shown = visit.table.querySelector("tbody").rows.length;
+    const isFiltered = Boolean(selection.key || selection.text);
+    const part = remaining ? `${Math.floor((100 * searched) / (searched + remaining))} % of ${count(searched + remaining)}` : `all ${count(searched)}`;
+    const progress = isFollowing ? remaining > PAGE && `${count(remaining)} offsets behind` : isFiltered && `searched ${part} offsets`;
+    const noun = isFiltered ? ["match", "matches"] : [isFollowing ? "new record" : "record"];
+    status.textContent = `${prefix}${[plural(found, ...noun), shown < found && `the last ${count(shown)} shown`, progress].filter(Boolean).join(", ")}.`;
+  }
+
+  // Requests the next matches. Each request takes about a second at most, so progress can be shown.
+  async function advance(signal, limit) {
+    const { selection, cursor, topicId, isFollowing } = visit;
+    const result = await request("search", { topic, selection, cursor, topic_id: topicId, limit, follow: isFollowing }, signal);
+    signal.throwIfAborted();
+    Object.assign(visit, { cursor: result.cursor, topicId: result.topic_id, remaining: result.remaining });
+    visit.searched += result.searched;
+    visit.found += result.records.length;
+    chooser.offer(result.fields);
+    if (result.records.some((one) => one.is_dead_letter)) onDeadLetter();
+    const body = visit.table.querySelector("tbody");
+    const rows = result.records.map((one) => tableRow(visit.columns, one, open));
+    if (isFollowing) body.prepend(...rows.reverse());
+    else body.append(...rows);
+    while (body.rows.length > (isFollowing ? MAX_FOLLOWED_ROWS : MAX_ROWS)) body.deleteRow(isFollowing ? -1 : 0);
+  }
+
+  async function search(signal) {
+    const target = visit.found + PAGE;
+    do {
+      await advance(signal, target - visit.found);
+      showStatus("Searching … ");
+    } while (visit.remaining && visit.found < target);
+  }
+
+  async function follow(signal) {
+    for (;;) {
+      await advance(signal, PAGE);
+      showStatus("Following: ");
+      await sleep(visit.remaining ? 0 : FOLLOW_MS);
+      signal.throwIfAborted();
+    }
+  }
+}
+
+// The form of the filters. `selection` also stores them in the URL.
+function filterForm(route, onSubmit) {
+  const from = select(STARTS, { value: route.get("from"), onchange: () => {
+    choose();
+    if (!(from.value in at)) onSubmit();
+  } });
+  const offset = input({ type: "number", min: 0, value: route.get("offset", "0") });
+  const time = input({ type: "datetime-local", step: 1, value: route.get("time", new Date(Date.now() - 3600000).toISOString().slice(0, 16)) });
+  const partition = input({ type: "number", min: 0, placeholder: "all", value: route.get("partition") });
+  const key = input({ placeholder: "exact key", value: route.get("key") });
+  const text = input({ type: "search", placeholder: "in key, value or headers", value: route.get("text") });
+  const type = select(TYPES, { value: route.get("type"), onchange: onSubmit });
+  const at = { offset: field("Offset", offset, "narrow"), time: field("Time", time, "broad") };
+  const choose = () => Object.entries(at).forEach(([name, element]) => { element.hidden = name !== from.value; });
+  choose();
+  const form = h("form", { className: "fields filters", onsubmit: (event) => {
+    event.preventDefault();
+    onSubmit();
+  } }, field("Text", text, "broad"), field("Key", key), field("Partition", partition, "narrow"), field("From", from), at.offset, at.time, field("Values as", type));
+
+  function selection() {
+    const position = { offset: offset.value, time: time.value }[from.value] ?? "";
+    route.set({
+      text: text.value, key: key.value, partition: partition.value, from: from.value !== "newest" && from.value,
+      offset: from.value === "offset" && position, time: from.value === "time" && position, type: type.value !== "auto" && type.value,
     });
+    return { start: from.value, at: position, partition: partition.value ? Number(partition.value) : null, key: key.value, text: text.value, type: type.value };
   }
 
-  function draw() {
-    const name = topic.value;
-    results.replaceChildren(rows.length ? table([
-      ["Time (UTC)", (one) => timeOf(one), "time"],
-      ["Partition", (one) => String(one.partition), "number wide"],
-      ["Offset", (one) => String(one.offset), "number"],
-      ["Key", (one) => preview(one.key), "key"],
-      ["Value", (one) => preview(one.value), "value"],
-    ], rows, (one) => open(name, one, type.value).catch(showError)) : h("p", { className: "empty" }, "No records to show."));
+  return { form, selection };
+}
+
+// Offers the fields of the records that were found, and keeps the chosen ones in the URL.
+function columnChooser(route, onChange) {
+  const offered = new Set();
+  const boxes = h("div", { className: "checks" });
+  const typed = input({ placeholder: "Other field, such as address.city", ariaLabel: "Other field" });
+  const element = h("form", { className: "chooser", hidden: true, onsubmit: (event) => {
+    event.preventDefault();
+    if (typed.value) choose(typed.value, true);
+    typed.value = "";
+  } }, boxes, h("div", { className: "buttons" }, typed, h("button", {}, "Add")));
+  const toggle = h("button", { type: "button", className: "last", ariaExpanded: "false", onclick: () => {
+    element.hidden = !element.hidden;
+    toggle.ariaExpanded = String(!element.hidden);
+  } }, "Columns");
+
+  function choose(name, isChosen) {
+    const others = route.params.getAll("column").filter((each) => each !== name);
+    route.set({ column: isChosen ? [...others, name] : others });
+    offer([name]);
+    for (const box of boxes.querySelectorAll("input")) box.checked = route.params.getAll("column").includes(box.value);
+    onChange();
   }
 
-  function appendForm() {
-    const newKey = h("input", { autocomplete: "off", placeholder: "none" });
-    const value = h("textarea", { rows: 3, spellcheck: false });
-    const done = h("span", { className: "note", role: "status" });
-    const send = async (event) => {
-      event.preventDefault();
-      try {
-        const metadata = await request("append", {}, { topic: topic.value, key: newKey.value || null, value: value.value });
-        done.textContent = `Appended to partition ${metadata.partition}, offset ${metadata.offset}.`;
-      } catch (error) {
-        showError(error);
-      }
-    };
-    return h("details", {}, h("summary", {}, "Append a record"),
-      h("form", { className: "filters", onsubmit: send }, field("Key", newKey), field("Value", value), h("div", { className: "buttons" }, h("button", {}, "Append"), done)));
+  function offer(names) {
+    for (const name of names.filter((each) => !offered.has(each) && offered.size < MAX_ROWS)) {
+      offered.add(name);
+      boxes.append(checkbox(name, { value: name, checked: route.params.getAll("column").includes(name), onchange: (event) => choose(name, event.target.checked) }));
+    }
   }
 
-  return { end: halt };
+  offer([...new Set(route.params.getAll("column"))]);
+  return { element, toggle, offer };
 }
 
-// On a phone, omit the date if it is today, and otherwise the year and the milliseconds.
-function timeOf({ time }) {
-  const [day, clock = ""] = formatTime(time).split(" ");
-  const wide = (text) => h("span", { className: "wide" }, text);
-  if (day === formatTime(Date.now()).slice(0, 10)) return h("span", {}, wide(`${day} `), clock);
-  return h("span", {}, wide(day.slice(0, 5)), `${day.slice(5)} ${clock.slice(0, 8)}`, wide(clock.slice(8)));
-}
-
-function preview(part) {
-  if (part.text === null) return h("i", { className: "null" }, "null");
-  return h("span", { className: part.error ? "broken" : part.type, title: part.error }, part.text + (part.truncated ? " …" : ""));
-}
-
-async function open(topic, { partition, offset }, type) {
-  const position = { topic, partition, offset };
-  const record = await request("record", { ...position, type });
-  const dialog = document.getElementById("record");
-  const part = (title, one) => [
-    h("h3", {}, title, h("span", { className: "badge" }, one.type)),
-    one.error ? h("p", { className: "problem" }, one.error) : null,
-    h("pre", { tabIndex: 0 }, one.text ?? "null", one.truncated ? " …" : ""),
+function columnsOf({ text, key, columns }) {
+  const pattern = patternOf(text);
+  const labeled = (label, ...nodes) => h("span", { "data-label": label }, nodes);
+  const hit = ({ hit: found }) => found && [found.part !== "value" && [badge(found.part), " "], highlight(found.text, false, pattern)];
+  const cell = (name, part) => labeled(name, part ? rendered(part, pattern) : "–");
+  return [
+    ["Time", (one) => formatTime(one.time), "time"],
+    ["Partition", (one) => String(one.partition), "number partition"],
+    ["Offset", (one) => String(one.offset), "number offset"],
+    ["Key", (one) => rendered(one.key, patternOf(key) ?? pattern), "key"],
+    ...(text ? [["Match", hit, "hit"]] : []),
+    ...(columns.length ? columns.map((name, index) => [name, (one) => cell(name, one.fields[index]), "cell"]) : [["Value", (one) => rendered(one.value, pattern), "value"]]),
   ];
-  dialog.replaceChildren(
-    h("form", { method: "dialog" }, h("h2", {}, `${topic}, partition ${partition}, offset ${offset}`), h("button", { ariaLabel: "Close" }, "✕")),
-    h("p", { className: "note" }, `${formatTime(record.time)} UTC · ${size(record.size)} · `, h("a", { href: valueUrl(position), download: "" }, "download the value")),
-    ...[...part("Key", record.key), ...part("Value", record.value)].filter(Boolean),
-    ...(record.headers.length ? [h("h3", {}, "Headers"), table([["Name", ([name]) => name, "name"], ["Value", ([, value]) => preview(value), "value"]], record.headers)] : []));
-  dialog.showModal();
+}
+
+export async function openRecord(topic, partition, offset, selection, signal) {
+  const position = { topic, partition, offset };
+  const record = await request("record", { ...position, selection }, signal);
+  const pattern = patternOf(selection.text);
+  const section = (title, part, type) => {
+    const [one, args] = [record[part], { ...position, part }];
+    return [
+      h("h3", {}, title, badge(one.type), part === "value" && record.schema_id !== null && badge(`schema ${record.schema_id}`),
+        one.text !== null && h("span", { className: "buttons last" },
+          copyButton(`Copy the ${part}`, () => requestBlob("content", { ...args, type })),
+          h("button", { type: "button", className: "small", ariaLabel: `Download the ${part}`, onclick: () => download(args).catch((error) => notify(error.message)) }, "Download"))),
+      Boolean(one.error) && h("p", { className: "problem" }, one.error),
+      h("pre", { tabIndex: 0 }, rendered(one, pattern)),
+      one.truncated && note(`Only a part of the ${part} is shown. Copy or download it to see all of it.`),
+    ];
+  };
+  const dialog = openDialog(`${topic}, partition ${partition}, offset ${offset}`, "large",
+    note(`${formatTime(record.time)} UTC · ${size(record.size)}`),
+    section("Key", "key", "auto"), section("Value", "value", selection.type ?? "auto"),
+    record.headers.length > 0 && [
+      h("h3", {}, "Headers"),
+      table([["Name", ([name]) => highlight(name, false, pattern), "name mono"], ["Value", ([, value]) => rendered(value, pattern), "name mono"]], record.headers),
+      record.header_count > record.headers.length && note(`Showing ${count(record.headers.length)} of ${count(record.header_count)} headers.`),
+    ]);
+  const mark = dialog.querySelector("pre mark");
+  if (mark) mark.closest("pre").scrollTop = mark.offsetTop - mark.closest("pre").clientHeight / 2;
+  return dialog;
+}
+
+async function download(args) {
+  const url = URL.createObjectURL(await requestBlob("content", args));
+  h("a", { href: url, download: `${args.topic}-${args.partition}-${args.offset}-${args.part}` }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60000);
+}
+
+export async function append(route, topic) {
+  const key = input({ placeholder: "none" });
+  const keyFormat = select([["text", "text"], ["hex", "hexadecimal"]]);
+  const partition = input({ type: "number", min: 0, placeholder: "by key" });
+  const value = h("textarea", { rows: 6, spellcheck: false });
+  const valueFormat = select([["json", "JSON"], ["text", "text"], ["hex", "hexadecimal"], ["null", "null (tombstone)"]], { onchange: () => { value.disabled = valueFormat.value === "null"; } });
+  const [headers, warning] = [h("div", { className: "stack" }), h("p", { className: "alert", hidden: true })];
+
+  function addHeader() {
+    const row = h("div", { className: "buttons header" },
+      input({ placeholder: "name", ariaLabel: "Header name", required: true }), input({ placeholder: "value", ariaLabel: "Header value" }),
+      h("button", { type: "button", className: "quiet", ariaLabel: "Remove the header", onclick: () => row.remove() }, "✕"));
+    headers.append(row);
+    row.firstChild.focus();
+  }
+
+  request("subjects", { topic }).then(({ rows }) => {
+    warning.hidden = !rows.length;
+    warning.textContent = "This topic has a schema, but the record is stored as you enter it. Consumers that expect the registry's format will fail to read it.";
+  }, () => {}); // the user may not be allowed to read the schemas
+  await ask({
+    title: `Append a record to ${topic}`,
+    action: "Append",
+    body: [
+      warning,
+      h("div", { className: "fields" }, field("Key", key, "broad"), field("Key format", keyFormat), field("Partition", partition, "narrow")),
+      field("Value", value),
+      h("div", { className: "fields" }, field("Value format", valueFormat), h("div", { className: "buttons" }, button("Add header", addHeader))),
+      headers,
+    ],
+    async submit() {
+      const metadata = await request("append", {
+        topic,
+        key: [key.value ? keyFormat.value : "null", key.value],
+        value: [valueFormat.value, value.value],
+        partition: partition.value ? partition.valueAsNumber : null,
+        headers: [...headers.children].map((row) => [row.children[0].value, row.children[1].value]),
+      });
+      notify(`Appended to partition ${metadata.partition} at offset ${metadata.offset}.`);
+      route.refresh();
+      route.onAppend?.();
+    },
+  });
 }

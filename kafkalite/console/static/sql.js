@@ -1,151 +1,195 @@
-// SQL: a query, its rows as a table and as a plot.
-import { Chart } from "./chart.js";
-import { UNREACHABLE, request, count, field, h, listen, panel, select, table } from "./dom.js";
+// SQL: the tables and their columns, an editor, and the result as a table and as a plot.
+import { request, stream } from "./api.js";
+import { ask } from "./dialog.js";
+import { button, empty, fill, h, heading, input, note, panel, patch, table } from "./dom.js";
+import { count, plural } from "./format.js";
+import { Plot } from "./plot.js";
+import { showError } from "./route.js";
 
 const MAX_ROWS = 1000;
-const MAX_LABELS = 60;
-const FEW_ROWS = 50;
-const REDRAW_MS = 300; // milliseconds between redraws of a large result
+const MAX_CELLS = 4000; // the table grows by this many at a time
+const MIN_REDRAW_MS = 100;
 let last = ""; // the query, kept while other screens are shown
 
-export function show(container, state, { showError }) {
-  const busiest = state.view?.topics[0]?.topic ?? state.about.topics[0] ?? "orders";
-  const first = /^[a-z_]\w*$/i.test(busiest) ? busiest : `"${busiest}"`;
-  const examples = {
-    "Records": `SELECT * FROM ${first} LIMIT 100`,
-    "Columns": `DESCRIBE ${first}`,
-    "By minute": `SELECT time_bucket(INTERVAL 1 MINUTE, _timestamp) AS minute, count(*) AS records\nFROM ${first} GROUP BY minute ORDER BY minute`,
-    "Live": `SELECT * FROM ${first} WHERE _timestamp > now() EMIT CHANGES`,
-  };
-  const query = h("textarea", { rows: 3, spellcheck: false, ariaLabel: "Query", value: last || examples.Records, onkeydown: (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) run(event);
+const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
+
+export function show(container, route) {
+  // A query in the URL is never run by itself, since a link may come from anyone.
+  const editor = h("textarea", { rows: 5, spellcheck: false, ariaLabel: "Query", value: route.get("query", last), oninput: () => { last = editor.value; }, onkeydown: (event) => {
+    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) submit(event);
   } });
   const start = h("button", { className: "main" }, "Run");
-  const status = h("span", { className: "note", role: "status" }, "Press Ctrl+Enter to run");
-  const rowsPanel = h("section", { className: "panel", hidden: true });
-  const chartArea = h("div", { className: "chart" });
-  const plotted = h("div", { className: "filters" });
-  const plot = panel("Plot", plotted, chartArea);
-  plot.hidden = true;
-  const chart = new Chart(chartArea, (value) => (Math.abs(value) < 100 && !Number.isInteger(value) ? value.toFixed(2) : count(value)));
-  container.append(panel("Query",
-    h("p", { className: "chips" }, Object.entries(examples).map(([name, text]) => h("button", { type: "button", onclick: () => { query.value = text; query.focus(); } }, name))),
-    h("form", { onsubmit: run }, query, h("p", { className: "buttons" }, start, status))),
-  plot, rowsPanel);
+  const stop = h("button", { type: "button", hidden: true, onclick: () => halt("Stopped. ") }, "Stop");
+  const [status, examples] = [h("span", { className: "note", role: "status" }, "Press Ctrl+Enter to run."), h("p", { className: "chips" })];
+  const problem = h("pre", { className: "alert", role: "alert", hidden: true });
+  const [plot, rowsPanel] = [new Plot(route), h("section", { className: "panel result", hidden: true })];
+  const tables = tableList(route, editor, (name) => {
+    const offered = examplesFor(name);
+    editor.value ||= offered.Records;
+    patch(examples, Object.entries(offered).map(([title, text]) => button(title, () => {
+      editor.value = text;
+      editor.focus();
+    })));
+  });
+  container.append(heading("SQL"), h("div", { className: "workspace" }, tables, h("div", {},
+    panel(null, examples, h("form", { className: "stack", onsubmit: submit }, editor, h("div", { className: "buttons" }, start, stop, status), problem)), plot.element, rowsPanel)));
+  request("prepare_sql").catch(showError); // the first query then starts at once
 
-  const prepare = () => request("sql/prepare").catch(showError); // the next query then starts at once
-  prepare();
+  let controller = new AbortController();
+  let result = null;
+  let timer = null;
+  let redrawMs = MIN_REDRAW_MS;
+  route.signal.addEventListener("abort", () => {
+    controller.abort();
+    clearTimeout(timer);
+  });
 
-  let columns = [];
-  let rows = [];
-  const byKey = new Map(); // a row of an append-only result gets a key of its own
-  let stop = null;
-  let isDue = false;
-
-  function halt(text) {
-    if (stop) prepare();
-    stop?.();
-    stop = null;
-    start.textContent = "Run";
-    if (text !== undefined) status.textContent = text;
-  }
-
-  function run(event) {
+  function submit(event) {
     event.preventDefault();
-    if (stop) return halt(`Stopped. ${count(byKey.size)} rows.`);
-    [columns, rows, last] = [[], [], query.value];
-    byKey.clear();
-    showError(null);
-    plot.hidden = true;
-    rowsPanel.hidden = true;
-    start.textContent = "Stop";
+    const query = last = editor.value;
+    route.set(query === route.get("query") ? {} : { query, x: "", y: "", series: "" });
+    run(query, false);
+  }
+
+  async function run(query, isConfirmed) {
+    controller.abort();
+    const { signal } = controller = new AbortController();
+    result = { columns: [], kinds: [], warnings: [], rows: new Map(), cells: MAX_CELLS, isEndless: false, isTruncated: false };
+    [plot.element.hidden, rowsPanel.hidden, problem.hidden, stop.hidden] = [true, true, true, false];
     status.textContent = "Running …";
-    stop = listen("sql", { query: query.value }, receive, () => {
+    try {
+      for await (const lines of stream("sql", { query, is_confirmed: isConfirmed }, signal)) {
+        if (signal.aborted) return;
+        for (const line of lines) {
+          if (line.error) throw new Error(line.error);
+          if (line.needs_confirmation) return await confirmChange(query);
+          receive(result, line);
+        }
+        timer ??= setTimeout(draw, redrawMs);
+      }
       halt("");
-      showError(UNREACHABLE);
+      if (isConfirmed) route.refresh();
+    } catch (error) {
+      if (signal.aborted) return;
+      halt("");
+      [problem.textContent, problem.hidden, status.textContent] = [error.message, false, ""];
+    }
+  }
+
+  async function confirmChange(query) {
+    halt("");
+    status.textContent = "Nothing was changed.";
+    const deletes = /\bDELETE\s+TOPIC\b/i.test(query);
+    const isConfirmed = await ask({
+      title: "Run this statement?",
+      action: "Run statement",
+      isDestructive: deletes || /\b(DROP|REPLACE)\b/i.test(query),
+      body: [h("pre", {}, query), h("p", {}, deletes ? "It permanently deletes the topic that it names, with all its records." : "It changes the store.")],
     });
-    return undefined;
+    if (isConfirmed) run(query, true);
   }
 
-  function receive(line) {
-    if (Array.isArray(line) || "key" in line) {
-      const { key, row } = Array.isArray(line) ? { key: Symbol(), row: line } : line;
-      if (row) byKey.set(key, row);
-      else byKey.delete(key);
-      if (byKey.size > MAX_ROWS) byKey.delete(byKey.keys().next().value);
-    } else if (line.columns) {
-      columns = line.columns;
-      // The plot comes first, unless the rows are plain records.
-      if (columns.includes("_offset")) rowsPanel.after(plot);
-      else rowsPanel.before(plot);
-      if (line.is_endless) status.textContent = "Waiting for new records …";
-    } else if (line.error) {
-      halt("");
-      showError(line.error);
-    } else {
-      halt(line.is_truncated ? `Showing the first ${count(byKey.size)} rows. Add a LIMIT or a GROUP BY to reduce the result.` : `${count(byKey.size)} rows.`);
-    }
-    if (!isDue) { // batch redraws, or the page would not respond to clicks
-      isDue = true;
-      setTimeout(() => { isDue = false; draw(); }, byKey.size > FEW_ROWS ? REDRAW_MS : 0);
-    }
+  function halt(prefix) {
+    controller.abort();
+    stop.hidden = true;
+    draw();
+    status.textContent = prefix + summaryOf(result);
   }
 
+  // A large result is redrawn less often, so that the page keeps responding.
   function draw() {
+    clearTimeout(timer);
+    timer = null;
+    const { columns, kinds } = result;
+    if (!stop.hidden && result.isEndless) status.textContent = `Live: ${summaryOf(result)}`;
     if (!columns.length) return;
-    rows = [...byKey.values()];
-    const isNumber = columns.map((_, index) => rows.some((row) => row[index] !== null) && rows.every((row) => row[index] === null || number(row[index]) !== null));
+    const [started, rows] = [performance.now(), [...result.rows.values()]];
+    const shown = (result.isEndless && !result.hasKeys ? rows.toReversed() : rows).slice(0, Math.ceil(result.cells / columns.length));
+    const cell = (index) => (row) => (row[index] === null ? h("i", { className: "null" }, "null") : String(row[index]));
     rowsPanel.hidden = false;
-    rowsPanel.replaceChildren(table(columns.map((name, index) =>
-      [name, (row) => (row[index] === null ? h("i", { className: "null" }, "null") : String(row[index])), isNumber[index] ? "number" : "value"]), rows));
-    chooseAxes(isNumber);
+    patch(rowsPanel, h("div", {}, result.warnings.map((text) => h("p", { className: "note problem" }, text))), table(columns.map((name, index) => [name, cell(index), kinds[index] === "number" ? "number" : "cell"]), shown),
+      shown.length < rows.length && h("div", { className: "pager" }, button(`Show more than ${count(shown.length)} rows`, () => {
+        result.cells += MAX_CELLS;
+        draw();
+      })));
+    plot.element.classList.toggle("below", columns.includes("_offset")); // the plot comes first, unless the rows are plain records
+    plot.draw(columns, kinds, rows);
+    redrawMs = Math.max(MIN_REDRAW_MS, 5 * (performance.now() - started));
   }
-
-  // The x axis is a time, or else the first non-numeric column. The y axis is a numeric column.
-  function chooseAxes(isNumber) {
-    const numbers = columns.map((_, index) => index).filter((index) => isNumber[index]);
-    plot.hidden = rows.length < 2 || !numbers.length || columns.length < 2;
-    if (plot.hidden) return;
-    const key = JSON.stringify([columns, numbers]);
-    if (plotted.dataset.key !== key) {
-      plotted.dataset.key = key;
-      const others = columns.map((_, index) => index).filter((index) => !isNumber[index]);
-      const x = others.find((index) => time(rows[0][index]) !== null) ?? others[0] ?? numbers[0];
-      const y = numbers.filter((index) => index !== x && !columns[index].startsWith("_")).at(-1) ?? numbers.at(-1);
-      const xAxis = select(Object.fromEntries(columns.entries()), { value: x, onchange: () => drawPlot(xAxis.value, yAxis.value) });
-      const yAxis = select(Object.fromEntries(numbers.map((index) => [index, columns[index]])), { onchange: () => drawPlot(xAxis.value, yAxis.value) });
-      [xAxis.value, yAxis.value] = [x, y];
-      plotted.replaceChildren(field("X axis", xAxis), field("Y axis", yAxis));
-    }
-    const [xAxis, yAxis] = plotted.querySelectorAll("select");
-    drawPlot(xAxis.value, yAxis.value);
-  }
-
-  function drawPlot(x, y) {
-    const values = rows.map((row) => [row[x], number(row[y])]);
-    const hasSingleX = values.every(([at]) => at === values[0][0]);
-    if (hasSingleX) values.forEach((value, index) => { value[0] = index + 1; });
-    const read = [["time", time], ["number", number]].find(([, as]) => values.every(([at]) => as(at) !== null));
-    if (read) {
-      const points = values.map(([at, value]) => [read[1](at), value]).sort((a, b) => a[0] - b[0]);
-      chart.draw(points.map(([at]) => at), { [columns[y]]: points.map(([, value]) => value) }, { kind: read[0] });
-    } else {
-      const few = values.slice(0, MAX_LABELS);
-      chart.draw(few.map((_, index) => index), { [columns[y]]: few.map(([, value]) => value) }, { kind: "label", labels: few.map(([at]) => String(at).slice(0, 20)), bars: true });
-    }
-  }
-
-  return { end: () => halt() };
 }
 
-function number(value) {
-  if (typeof value === "number") return value;
-  return typeof value === "string" && /^-?\d+(\.\d+)?$/.test(value) ? Number(value) : null;
+// Applies a line of a query's output. A row of an updating result replaces the one with the same key, in its place.
+function receive(result, line) {
+  if (line.columns) Object.assign(result, { columns: line.columns, kinds: [], isEndless: line.is_endless });
+  else if (line.kinds) result.kinds = line.kinds;
+  else if (line.warnings) Object.assign(result, { warnings: line.warnings, isTruncated: result.isTruncated || line.is_truncated });
+  else if (Array.isArray(line)) result.rows.set(Symbol(), line);
+  else if (line.row) result.rows.set(line.key, line.row);
+  else result.rows.delete(line.key);
+  result.hasKeys ||= "key" in line;
+  if (result.rows.size > MAX_ROWS) {
+    result.rows.delete(result.rows.keys().next().value);
+    result.isTruncated = true;
+  }
 }
 
-function time(value) {
-  if (typeof value !== "string" || !/^\d{4}-\d\d-\d\d([ T]|$)/.test(value)) return null;
-  const text = value.replace(" ", "T");
-  const milliseconds = Date.parse(/T.*([+-]|Z)|^.{10}$/.test(text) ? text : `${text}Z`);
-  return Number.isNaN(milliseconds) ? null : milliseconds / 1000;
+function summaryOf({ rows, isTruncated, isEndless }) {
+  if (!isTruncated) return `${plural(rows.size, "row")}.`;
+  return isEndless ? `the latest ${plural(rows.size, "row")}; older ones were dropped.` : `The first ${plural(rows.size, "row")}. Add a LIMIT or a GROUP BY to reduce the result.`;
+}
+
+function examplesFor(name) {
+  const topic = quoted(name);
+  return {
+    "Records": `SELECT * FROM ${topic} LIMIT 100`,
+    "Summary": `SUMMARIZE ${topic}`,
+    "By hour": `SELECT time_bucket(INTERVAL 1 HOUR, _timestamp) AS hour_start, count(*) AS records\nFROM ${topic} GROUP BY hour_start ORDER BY hour_start`,
+    "Live": `SELECT * FROM ${topic} WHERE _timestamp > now() EMIT CHANGES`,
+  };
+}
+
+// The topics as tables. Opening one lists its columns, and selecting a column inserts its name into the editor.
+function tableList(route, editor, onChoose) {
+  const search = input({ type: "search", placeholder: "Find a table", ariaLabel: "Find a table", oninput: () => reload() });
+  const [list, items] = [h("div", { className: "list" }), new Map()];
+  let isChosen = false;
+
+  function insert(text) {
+    editor.setRangeText(text, editor.selectionStart, editor.selectionEnd, "end");
+    editor.focus();
+  }
+
+  async function describe(name, body) {
+    fill(body, note("Reading the columns …"));
+    const columns = [];
+    try {
+      for await (const lines of stream("sql", { query: `DESCRIBE ${quoted(name)}` }, route.signal)) {
+        for (const line of lines) {
+          if (line.error) throw new Error(line.error);
+          if (Array.isArray(line)) columns.push(line);
+        }
+      }
+      fill(body, columns.map(([column, type]) => h("button", { type: "button", className: "column", title: `${column} ${type}`, onclick: () => insert(quoted(column)) },
+        h("span", {}, column), h("span", { className: "null" }, type.replace(" WITH TIME ZONE", "TZ").toLowerCase()))));
+    } catch (error) {
+      fill(body, h("p", { className: "note problem" }, error.message));
+    }
+  }
+
+  function item(name) {
+    const body = h("div");
+    return h("details", { ontoggle: (event) => {
+      if (!event.target.open) return;
+      onChoose(name);
+      describe(name, body);
+    } }, h("summary", { title: name }, name), body);
+  }
+
+  const reload = route.poll("topics", () => ({ listing: { search: search.value } }), ({ rows, total }) => {
+    for (const { topic } of rows) items.set(topic, items.get(topic) ?? item(topic));
+    fill(list, rows.length ? rows.map(({ topic }) => items.get(topic)) : empty("No tables."), total > rows.length && note(`${count(total - rows.length)} more: use the search.`));
+    if (rows.length && !isChosen) onChoose(rows.toSorted((a, b) => (b.records ?? b.offsets ?? 0) - (a.records ?? a.offsets ?? 0))[0].topic);
+    isChosen ||= rows.length > 0;
+  }, { repeats: false });
+  return panel("Tables", search, list);
 }

@@ -1,45 +1,80 @@
-// Topics: the store's throughput and contents.
-import { Chart } from "./chart.js";
-import { count, h, panel, size, table, tiles } from "./dom.js";
+// The list of topics, and the dialog that creates one.
+import { request } from "./api.js";
+import { ask, notify } from "./dialog.js";
+import { button, checkbox, field, h, heading, href, input, link, note, panel, patch, select, tiles } from "./dom.js";
+import { count, rate, size } from "./format.js";
+import { listing } from "./listing.js";
+import * as topic from "./topic.js";
 
-export function show(container, state) {
+const RETENTIONS = [["", "default"], [3600000, "1 hour"], [86400000, "1 day"], [604800000, "7 days"], [2592000000, "30 days"], [-1, "forever"]];
+const POLICIES = [["", "default (delete)"], ["compact", "compact"], ["compact,delete", "compact and delete"]];
+
+export function show(container, route) {
+  if (route.path[1]) return topic.show(container, route);
   const summary = h("div");
-  const chartArea = h("div", { className: "chart" });
-  const list = h("div");
-  const search = h("input", { type: "search", placeholder: "Find a topic", ariaLabel: "Find a topic", oninput: () => update(state) });
-  container.append(summary, panel("Records per second", chartArea), panel("Topics", search, list));
-  const chart = new Chart(chartArea);
+  const footnote = note();
+  const internal = checkbox("Show internal topics", { checked: Boolean(route.get("internal")), onchange: (event) => {
+    route.set({ internal: event.target.checked && "1", page: "" });
+    route.refresh();
+  } });
+  const isKafka = ({ totals }) => Boolean(totals?.topics) && totals.bytes_per_s === null;
+  const rateTitle = (result) => (isKafka(result) ? "Offsets/s" : "Records/s");
+  return container.append(heading("Topics", null, route.about.write && button("Create topic", create, "main")), summary, panel(null, listing(route, "topics", {
+    args: () => ({ internal: Boolean(route.get("internal")) }),
+    searchLabel: "Find a topic",
+    tools: internal,
+    columns: (result) => [
+      ["Topic", (one) => link("topics", one.topic), "name", "topic"],
+      ["Partitions", (one) => count(one.partitions), "number wide", "partitions"],
+      isKafka(result)
+        ? ["Offsets", (one) => count(one.offsets ?? one.records), "number", "offsets"]
+        : ["Records", (one) => count(one.records), "number", "records"],
+      !isKafka(result) && ["Size", (one) => size(one.bytes), "number", "bytes"],
+      [rateTitle(result), (one) => rate(one.records_per_s), "number wide", "records_per_s"],
+      !isKafka(result) && ["Bytes/s", (one) => size(one.bytes_per_s), "number wide", "bytes_per_s"],
+    ],
+    onOpen: (one) => { location.hash = href(["topics", one.topic]); },
+    nothing: ({ hidden }) => (hidden ? "There are only internal topics." : "There are no topics yet."),
+    onLoad(result) {
+      const { totals } = result;
+      patch(summary, totals && tiles({
+        "Topics": count(totals.topics - result.hidden),
+        [rateTitle(result)]: rate(totals.records_per_s),
+        "Bytes/s": size(totals.bytes_per_s),
+        "On disk": size(totals.journal_bytes),
+      }));
+      patch(footnote, isKafka(result) && "A Kafka cluster does not report topic sizes or record counts. Offsets and rates include transaction markers.");
+    },
+  }), footnote));
+}
 
-  function update({ view, history }) {
-    const hasSizes = view.bytes_per_s !== null;
-    const rate = hasSizes ? "Records/s" : "Offsets/s";
-    summary.replaceChildren(tiles({
-      [rate]: count(view.records_per_s),
-      "Bytes/s": size(view.bytes_per_s),
-      "Commits/s": count(view.commits_per_s),
-      "Flush": view.flush_ms ? `${view.flush_ms.toFixed(1)} ms` : null,
-      "Topics": count(view.topic_count),
-      "On disk": size(view.journal_bytes),
-    }));
-    chart.draw(history.map((one) => one.time), { "records/s": history.map((one) => one.records_per_s) });
-    const needle = search.value.toLowerCase();
-    const rows = view.topics.filter((one) => one.topic.toLowerCase().includes(needle));
-    const focused = list.querySelector("a:focus")?.textContent;
-    const columns = [
-      ["Topic", (one) => h("a", { href: `#messages/${encodeURIComponent(one.topic)}` }, one.topic), "name"],
-      ["Partitions", (one) => count(one.partitions), "number wide"],
-      ["Records", (one) => count(one.records) ?? `${count(one.offsets)} offsets`, "number"],
-      ["Size", (one) => size(one.bytes), "number"],
-      [rate, (one) => count(one.records_per_s), "number"],
-      ["Bytes/s", (one) => size(one.bytes_per_s), "number wide"],
-    ].filter(([title]) => hasSizes || !["Size", "Bytes/s"].includes(title));
-    list.replaceChildren(
-      rows.length ? table(columns, rows) : h("p", { className: "empty" }, view.topics.length ? "No matching topics." : "There are no topics yet."),
-      h("p", { className: "note" },
-        view.topic_count > view.topics.length ? `Showing the ${view.topics.length} busiest of ${count(view.topic_count)} topics. ` : "",
-        hasSizes || !view.topics.length ? "" : "A Kafka cluster does not report topic sizes or record counts. Offsets and rates include transaction markers."));
-    if (focused) [...list.querySelectorAll("a")].find((link) => link.textContent === focused)?.focus();
-  }
+function create() {
+  const name = input({ required: true, maxLength: 249 });
+  const partitions = input({ type: "number", min: 1, value: 1, required: true });
+  const [policy, retention] = [select(POLICIES), select(RETENTIONS)];
+  const more = h("textarea", { rows: 2, spellcheck: false, placeholder: "max.message.bytes=2097152" });
+  ask({
+    title: "Create a topic",
+    action: "Create",
+    body: [
+      field("Name", name),
+      h("div", { className: "fields" }, field("Partitions", partitions), field("Cleanup policy", policy), field("Retention", retention)),
+      field("Other settings, one name=value per line", more),
+    ],
+    async submit() {
+      const chosen = [["cleanup.policy", policy.value], ["retention.ms", retention.value]].filter(([, value]) => value);
+      const settings = [...chosen, ...more.value.split("\n").filter((line) => line.trim()).map(parseSetting)];
+      const repeated = settings.find(([each], index) => settings.findIndex(([other]) => other === each) < index);
+      if (repeated) throw new Error(`${repeated[0]} is set twice: remove one.`);
+      await request("create_topic", { topic: name.value.trim(), partitions: partitions.valueAsNumber, settings: Object.fromEntries(settings) });
+      notify(`Created the topic ${name.value.trim()}.`);
+      location.hash = href(["topics", name.value.trim()]);
+    },
+  });
+}
 
-  return { update };
+function parseSetting(line) {
+  const [name, ...value] = line.split("=");
+  if (!value.length) throw new Error(`“${line}” is not a setting: write name=value.`);
+  return [name.trim().replaceAll("_", "."), value.join("=").trim()];
 }

@@ -1,0 +1,84 @@
+// The store as a whole: throughput, replicas, backup and disk usage.
+import { request } from "./api.js";
+import { Chart } from "./chart.js";
+import { ask, facts, notify } from "./dialog.js";
+import { badge, bar, button, code, h, heading, link, note, panel, patch, table, tiles } from "./dom.js";
+import { count, duration, plural, rate, size } from "./format.js";
+import { sampleStatus } from "./listing.js";
+
+const LATE_BACKUP_SECONDS = 60;
+const FULL_DISK = 0.9;
+
+export function show(container, route) {
+  const [summary, replicas, backup, disk] = [h("div"), h("div", {}, note("Loading …")), h("div"), h("div")];
+  const [throughput, journal] = [new Chart(route.signal), new Chart(route.signal)];
+  const clean = route.about.write && !route.about.is_remote && button("Clean now", () => cleanNow(route));
+  container.append(heading("Overview", null, clean), summary, h("div", { className: "columns" },
+    h("div", {}, panel("Throughput", throughput.element), panel("Replicas", replicas), panel("Backup", backup)),
+    h("div", {}, panel("Disk", disk, journal.element))));
+  route.poll("brokers", () => ({}), (brokers) => patch(replicas, describeBrokers(brokers, route.about)));
+  route.poll("overview", () => ({}), ({ status, totals, stats, history, largest }) => {
+    const unit = totals?.topics && totals.bytes_per_s === null ? "Offsets/s" : "Records/s";
+    patch(summary, h("div", {}, sampleStatus(status)), totals && tiles({
+      "Partitions": count(totals.partitions),
+      "Groups": count(totals.groups),
+      [unit]: rate(totals.records_per_s),
+      "Bytes/s": size(totals.bytes_per_s),
+      "Commits/s": rate(totals.commits_per_s),
+      "Flush time": stats && (totals.flush_ms ? `${totals.flush_ms.toFixed(1)} ms` : "–"),
+    }));
+    if (!totals) return;
+    const unreported = (what) => note(`This cluster does not report ${what} to this user. Use the cluster's own tools.`);
+    patch(backup, stats ? describeBackup(stats) : unreported("its backups"));
+    patch(disk, stats ? describeDisk(stats, largest) : unreported("its disk usage"));
+    throughput.draw(history.time, [[unit, history.records_per_s]], { x: "Time (UTC)", y: unit });
+    journal.element.hidden = !stats;
+    if (stats) journal.draw(history.time, [["Journal", history.journal_bytes]], { x: "Time (UTC)", y: "Journal size", isBytes: true });
+  });
+}
+
+function describeBrokers(brokers, { is_remote: isRemote }) {
+  if (!isRemote) return note("The console has opened the store's files. To see the replicas of a replicated store, open its ", code("kafka://"), " URL.");
+  const state = (one) => (!one.is_online ? badge("offline", "bad") : one.in_sync_count < one.replica_count ? badge("out of sync", "warning") : badge("in sync"));
+  return [table([
+    ["Broker", (one) => String(one.node_id)],
+    ["Address", (one) => one.address, "name"],
+    ["State", state],
+    ["Leads", (one) => count(one.leader_count), "number"],
+    ["In sync", (one) => `${count(one.in_sync_count)} of ${count(one.replica_count)}`, "number wide"],
+  ], brokers), note(brokers.length === 1 ? "There is only one broker, so nothing is replicated." : "The numbers count partitions.")];
+}
+
+function describeBackup({ backup_lag_seconds: seconds, backup_lag_bytes: bytes }) {
+  if (seconds === null) return note("There is no continuous backup. Start one with ", code("kafkalite backup --follow"), " or ", code("kafkalite serve --backup"), ".");
+  const state = seconds > LATE_BACKUP_SECONDS ? badge("behind", "bad") : badge(seconds ? "uploading" : "up to date");
+  return tiles({ "State": state, "Lag": seconds ? duration(seconds * 1000) : "none", "Not uploaded": size(bytes) }, "facts");
+}
+
+function describeDisk(stats, largest) {
+  const { disk_size_bytes: total, disk_free_bytes: free } = stats;
+  const used = total ? 1 - free / total : null;
+  return [
+    tiles({ Journal: size(stats.journal_bytes), Segments: count(stats.segments), Index: size(stats.index_bytes), Cleaner: stats.is_cleaning ? "running" : "idle" }, "facts"),
+    used !== null && [bar(0, used, used > FULL_DISK ? "var(--bad)" : undefined), note(`The file system has ${size(free)} of ${size(total)} free.`)],
+    largest.length > 0 && table([
+      ["Largest topics", (one) => link("topics", one.topic), "name"],
+      ["", (one) => bar(0, one.bytes / largest[0].bytes), "bar"],
+      ["Size", (one) => size(one.bytes), "number"],
+    ], largest),
+  ];
+}
+
+function cleanNow(route) {
+  ask({
+    title: "Clean all topics now?",
+    action: "Clean now",
+    isDestructive: true,
+    body: [h("p", {}, "This does what the background cleaner would do later. It deletes:"), facts("records that exceed their topic's retention", "all but the latest record of each key in compacted topics")],
+    async submit() {
+      const report = await request("clean");
+      notify(`Removed ${plural(report.removed, "record")}, and freed ${size(report.freed_bytes)}.`);
+      route.refresh();
+    },
+  });
+}

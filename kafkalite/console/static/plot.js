@@ -1,0 +1,118 @@
+// Chooses how the rows of a query are plotted, and lets the user change that.
+import { Chart, MAX_SERIES, barChart } from "./chart.js";
+import { field, fill, h, note, panel, patch, select } from "./dom.js";
+import { count } from "./format.js";
+
+const MAX_BARS = 60;
+const NONE = -1;
+
+// Decimals and large integers arrive as text.
+function number(value) {
+  if (typeof value === "number") return value;
+  return typeof value === "string" && /^-?\d+(\.\d+)?(e[+-]?\d+)?$/.test(value) ? Number(value) : null;
+}
+
+function time(value) {
+  if (typeof value !== "string" || !/^\d{4}-\d\d-\d\d([ T]|$)/.test(value)) return null;
+  const text = value.replace(" ", "T");
+  const milliseconds = Date.parse(/T.*([+-]|Z)|^.{10}$/.test(text) ? text : `${text}Z`);
+  return Number.isNaN(milliseconds) ? null : milliseconds / 1000;
+}
+
+export class Plot {
+  #controls = h("div", { className: "fields" });
+  #bars = h("div");
+  #note = note();
+  #shape = null;
+
+  constructor(route) {
+    this.route = route;
+    this.chart = new Chart(route.signal);
+    this.element = panel(null, this.#controls, this.chart.element, this.#bars, this.#note);
+    this.element.hidden = true;
+  }
+
+  // The kind of a column is "number", "time", "label", or null if it has no values.
+  draw(columns, kinds, rows) {
+    Object.assign(this, { columns, kinds, rows });
+    const numbers = this.#columnsOf("number");
+    this.element.hidden = !rows.length || !numbers.length || kinds.filter(Boolean).length < 2;
+    if (this.element.hidden) return;
+    const { x, y, series } = this.#choice();
+    const shape = JSON.stringify([columns, kinds, x, y, series]);
+    if (shape !== this.#shape) {
+      const control = (label, name, options, value) => field(label, select(options.map((index) => [index, columns[index] ?? "none"]), { value, onchange: (event) => {
+        this.route.set({ [name]: columns[event.target.value] ?? "-" });
+        this.draw(this.columns, this.kinds, this.rows);
+        this.#controls.querySelector(`[aria-label="${label}"]`).focus();
+      } }));
+      fill(this.#controls, control("X axis", "x", [...columns.keys()], x), control("Y axis", "y", numbers, y), control("Series", "series", [NONE, ...columns.keys()], series));
+    }
+    this.#shape = shape;
+    this.#plot(x, y, series);
+  }
+
+  #columnsOf(kind) {
+    return [...this.kinds.keys()].filter((index) => this.kinds[index] === kind);
+  }
+
+  // The columns in the URL, or else a guess. X is a time, a label, or the first number. Y is the last number. If values
+  // of X repeat, the series is the column that tells those rows apart.
+  #choice() {
+    const { columns, rows } = this;
+    const chosen = (name, valid) => valid.find((index) => (columns[index] ?? "-") === this.route.get(name, null));
+    const distinct = (...indexes) => new Set(rows.map((row) => JSON.stringify(indexes.map((index) => row[index])))).size;
+    const [times, labels, numbers] = ["time", "label", "number"].map((kind) => this.#columnsOf(kind));
+    const isOwn = (index) => !columns[index].startsWith("_");
+    const y = chosen("y", numbers) ?? numbers.findLast(isOwn) ?? numbers.at(-1);
+    const keys = numbers.filter((index) => index !== y && isOwn(index));
+    const isGroupedByNumber = keys[0] === 0 && distinct(0) > distinct(labels[0]);
+    const x = chosen("x", [...columns.keys()]) ?? times[0] ?? (isGroupedByNumber ? 0 : labels[0]) ?? numbers.find((index) => index !== y);
+    const candidates = [...labels, ...keys].filter((index) => index !== x && isOwn(index));
+    const separates = (index) => distinct(x, index) === rows.length;
+    const guess = distinct(x) < rows.length ? candidates.find(separates) : candidates.find((index) => labels.includes(index) && times.includes(x) && distinct(index) <= MAX_SERIES);
+    return { x, y, series: chosen("series", [NONE, ...columns.keys()]) ?? guess ?? NONE };
+  }
+
+  #plot(x, y, series) {
+    const { columns, kinds } = this;
+    const groups = Map.groupBy(this.rows, (row) => (series === NONE ? columns[y] : String(row[series])));
+    const names = [...groups.keys()].sort((a, b) => groups.get(b).length - groups.get(a).length || compare(a, b)).slice(0, MAX_SERIES).sort(compare);
+    const notes = groups.size > names.length ? [`Showing ${names.length} of ${count(groups.size)} series.`] : [];
+    const axes = { x: columns[x], y: columns[y] };
+    const isBars = !["number", "time"].includes(kinds[x]);
+    [this.chart.element.hidden, this.#bars.hidden] = [isBars, !isBars];
+    if (isBars) {
+      const order = new Map([...new Set(this.rows.map((row) => String(row[x])))].map((label, index) => [label, index]));
+      const bars = names.flatMap((name, index) => groups.get(name).map((row) => [String(row[x]), index, number(row[y])]));
+      bars.sort(([a], [b]) => order.get(a) - order.get(b));
+      if (bars.length > MAX_BARS) notes.push(`Showing the first ${MAX_BARS} of ${count(bars.length)} bars.`);
+      patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, axes));
+    } else {
+      const position = kinds[x] === "time" ? time : number;
+      const points = names.flatMap((name, index) => groups.get(name).map((row) => [position(row[x]), index, number(row[y])])).filter(([at]) => at !== null);
+      const { xs, values, isScatter } = aligned(points, names.length);
+      this.chart.draw(xs, names.map((name, index) => [name, values[index]]), { ...axes, isTime: kinds[x] === "time", isScatter });
+    }
+    patch(this.#note, notes.join(" "));
+  }
+}
+
+const compare = new Intl.Collator("en", { numeric: true }).compare;
+
+// Converts points [x, series, y] to uPlot's columns, in which `undefined` does not interrupt a line. A series that has
+// several values for one x is no line, so such points are scattered.
+function aligned(points, seriesCount) {
+  const [xs, values] = [[], Array.from({ length: seriesCount }, () => [])];
+  let isScatter = false;
+  for (const [x, series, y] of points.sort(([a], [b]) => a - b)) {
+    const isTaken = xs.at(-1) === x && values[series][xs.length - 1] !== undefined;
+    isScatter ||= isTaken;
+    if (xs.at(-1) !== x || isTaken) {
+      xs.push(x);
+      for (const each of values) each.push(undefined);
+    }
+    values[series][xs.length - 1] = y;
+  }
+  return { xs, values, isScatter };
+}

@@ -1,0 +1,224 @@
+// The page of a topic: its summary, its tabs, and the dialogs that change or delete it.
+import { request } from "./api.js";
+import { showDeadLetters } from "./dead_letters.js";
+import { ask, facts, notify } from "./dialog.js";
+import { badge, bar, button, code, empty, field, h, heading, href, input, note, panel, patch, select, table, tiles } from "./dom.js";
+import { count, duration, formatTime, names, plural, rate, size } from "./format.js";
+import { groupList } from "./groups.js";
+import { rendered } from "./highlight.js";
+import { listing } from "./listing.js";
+import { append, showRecords } from "./records.js";
+import { showError } from "./route.js";
+import { showSchemasOf } from "./schemas.js";
+
+// Each tab has a title, a function that fills its container, and the field of the topic that has its count.
+const TABS = new Map([
+  ["records", ["Records", showRecords]],
+  ["dead-letters", ["Dead letters", showDeadLetters]],
+  ["partitions", ["Partitions", showPartitions, "partitions"]],
+  ["groups", ["Groups", (container, route, name) => container.append(panel(null, groupList(route, name))), "group_count"]],
+  ["settings", ["Settings", showSettings]],
+  ["schema", ["Schema", showSchemasOf]],
+  ["scheduled", ["Scheduled", showScheduled, "scheduled"]],
+]);
+const UNLIMITED = 2 ** 62;
+const deadLetterTopics = new Set(); // those in which this page has seen a dead letter
+
+export function show(container, route) {
+  const [, name, wanted] = route.path;
+  const tab = TABS.has(wanted) ? wanted : "records";
+  const [summary, tabs, content] = [h("div", { className: "summary" }), h("nav", { className: "tabs", ariaLabel: "Tabs" }), h("div")];
+  const actions = route.about.write && h("div", { className: "buttons" },
+    button("Append record", () => append(route, name), "main"), button("Delete topic", () => remove(name).catch(showError), "danger quiet"));
+  let info = {};
+
+  function drawTabs() {
+    const shown = [...TABS].filter(([id]) => id !== "dead-letters" || id === tab || deadLetterTopics.has(name));
+    patch(tabs, shown.map(([id, [title, , counted]]) => h("a", { href: href(["topics", name, id]), ariaCurrent: id === tab ? "page" : null },
+      title, info[counted] ? h("span", { className: "count" }, count(info[counted])) : null)));
+  }
+
+  container.append(heading(name, ["Topics", "#topics"], actions), summary, tabs, content);
+  drawTabs();
+  tabs.querySelector("[aria-current]").scrollIntoView({ block: "nearest", inline: "center" });
+  route.poll("topic", () => ({ topic: name }), (result) => {
+    info = result;
+    drawTabs();
+    patch(summary, tiles({
+      "Records": count(info.records),
+      "Offsets": count(info.offsets),
+      "Size": size(info.bytes),
+      [info.bytes === null ? "Offsets/s" : "Records/s"]: rate(info.records_per_s),
+      "Cleanup": info.cleanup_policy || "none",
+      "Retention": info.cleanup_policy?.includes("delete") ? retention(info) : null,
+    }, "facts"));
+  });
+  TABS.get(tab)[1](content, route, name, () => {
+    deadLetterTopics.add(name);
+    drawTabs();
+  });
+}
+
+function retention({ retention_ms: time, retention_bytes: bytes }) {
+  return [time >= 0 && duration(time), bytes >= 0 && `${size(bytes)} per partition`].filter(Boolean).join(" or ") || "forever";
+}
+
+async function remove(name) {
+  const [info, { totals }] = await Promise.all([request("topic", { topic: name }), request("partitions", { topic: name })]);
+  const typed = input({ required: true });
+  const contents = totals.records === null ? `up to ${plural(totals.offsets, "record")}` : plural(totals.records, "record");
+  await ask({
+    title: `Delete the topic ${name}?`,
+    action: "Delete topic",
+    isDestructive: true,
+    body: [
+      h("p", {}, "This cannot be undone. It deletes:"),
+      facts(
+        `${contents} in ${plural(info.partitions, "partition")}`,
+        info.scheduled > 0 && plural(info.scheduled, "scheduled record"),
+        info.group_count > 0 && `its offsets in ${plural(info.group_count, "group")}: ${names(info.groups, info.group_count)}`,
+        info.group_count === null && "its offsets in all groups"),
+      name.startsWith("_") && h("p", { className: "alert" }, "This looks like an internal topic. Schemas or persistent queries may depend on it."),
+      field("Type the topic's name to confirm", typed),
+    ],
+    async submit() {
+      if (typed.value.trim() !== name) throw new Error(`Type ${name} to confirm.`);
+      await request("delete_topic", { topic: name, topic_id: info.topic_id });
+      notify(`Deleted the topic ${name}.`);
+      location.hash = "#topics";
+    },
+  });
+}
+
+// Partitions
+
+function showPartitions(container, route, name) {
+  const offsets = (one) => one.end_offset - one.start_offset;
+  const records = (one) => href(["topics", name, "records"], { partition: one.partition });
+  container.append(panel(null, listing(route, "partitions", {
+    args: () => ({ topic: name }),
+    tools: route.about.write && button("Add partitions", () => addPartitions(route, name).catch(showError)),
+    columns({ rows, totals }) {
+      const largest = Math.max(1, ...rows.map((one) => one.records ?? offsets(one)));
+      return [
+        ["Partition", (one) => h("a", { href: records(one) }, String(one.partition)), "", "partition"],
+        ["Start offset", (one) => String(one.start_offset), "number wide", "start_offset"],
+        ["End offset", (one) => String(one.end_offset), "number", "end_offset"],
+        totals.records === null ? ["Offsets", (one) => count(offsets(one)), "number"] : ["Records", (one) => count(one.records), "number", "records"],
+        ["", (one) => bar(0, (one.records ?? offsets(one)) / largest), "bar wide"],
+        rows[0].size_bytes !== null && ["Size", (one) => size(one.size_bytes), "number", "size_bytes"],
+      ];
+    },
+    onOpen: (one) => { location.hash = records(one); },
+    nothing: () => "This topic has no partitions.",
+  })));
+}
+
+async function addPartitions(route, name) {
+  const info = await request("topic", { topic: name });
+  const total = input({ type: "number", min: info.partitions + 1, value: info.partitions + 1, required: true });
+  await ask({
+    title: `Add partitions to ${name}`,
+    action: "Continue",
+    body: field(`New number of partitions (now ${count(info.partitions)})`, total),
+    submit: () => ask({
+      title: `Change ${name} from ${count(info.partitions)} to ${count(total.valueAsNumber)} partitions?`,
+      action: "Add partitions",
+      isDestructive: true,
+      body: facts(
+        "Partitions cannot be removed again.",
+        ["Existing records do not move, so new records of a key may go to another partition than its earlier ones. ", code("kafkalite topic repartition"), " keeps them together."]),
+      async submit() {
+        await request("alter_topic", { topic: name, topic_id: info.topic_id, settings: {}, partitions: total.valueAsNumber });
+        notify(`${name} now has ${plural(total.valueAsNumber, "partition")}.`);
+        route.refresh();
+      },
+    }),
+  });
+}
+
+// Settings
+
+const isChanged = (one) => one.default !== null && one.value !== one.default;
+
+// A time or a size in familiar units.
+function meaning(name, text) {
+  const [value, isTime] = [Number(text), name.endsWith(".ms")];
+  if (!text.trim() || !Number.isInteger(value) || !(isTime || name.endsWith(".bytes"))) return null;
+  if (value === -1 || value > UNLIMITED) return "unlimited";
+  return value < 1000 ? null : isTime ? duration(value) : size(value);
+}
+
+function showSettings(container, route, name) {
+  container.append(panel(null, listing(route, "settings", {
+    args: () => ({ topic: name }),
+    searchLabel: "Find a setting",
+    columns: ({ topic_id: id }) => [
+      ["Setting", (one) => [code(one.name), isChanged(one) && [" ", badge("changed")], h("span", { className: "description" }, one.description)], "name", "name"],
+      ["Value", (one) => [code(one.value), h("span", { className: "description" }, meaning(one.name, one.value))], "name setting"],
+      route.about.write && ["", (one) => h("button", { type: "button", className: "small", ariaLabel: `Edit ${one.name}`, onclick: () => edit(route, name, id, one) }, "Edit"), "number"],
+    ],
+    nothing: () => "This user may not see the settings.",
+  })));
+}
+
+// What a change of a setting deletes, if anything.
+function loss({ name, value: old }, value) {
+  const added = (policy) => value.includes(policy) && !old.includes(policy);
+  const isLower = Number(value) >= 0 && (Number(old) < 0 || Number(value) < Number(old));
+  if (name === "cleanup.policy" && added("compact")) return "All but the latest record of each key will be deleted permanently.";
+  if (name === "cleanup.policy" && added("delete")) return "Records that exceed retention.ms or retention.bytes will be deleted permanently.";
+  if (name === "retention.ms" && isLower) return `Records older than ${duration(Number(value))} will be deleted permanently, if the cleanup policy includes delete.`;
+  if (name === "retention.bytes" && isLower) return `The oldest records beyond ${size(Number(value))} per partition will be deleted permanently, if the cleanup policy includes delete.`;
+  if (/^(delete\.retention|m..\.compaction\.lag)\.ms$/.test(name) && isLower) return "Compaction will delete records sooner.";
+  return null;
+}
+
+function edit(route, topic, id, setting) {
+  const { name, choices } = setting;
+  const hint = note(meaning(name, setting.value));
+  const explain = () => patch(hint, meaning(name, control.value));
+  const control = choices.length
+    ? select([...new Set([...choices, setting.value])].map((each) => [each, each || "(empty)"]), { value: setting.value })
+    : input({ value: setting.value, oninput: explain });
+  const reset = setting.default !== null && button(`Use the default: ${setting.default || "(empty)"}`, () => {
+    control.value = setting.default;
+    explain();
+  }, "small");
+  async function save() {
+    await request("alter_topic", { topic, topic_id: id, settings: { [name]: control.value } });
+    notify(`Changed ${name} of ${topic}.`);
+    route.refresh();
+  }
+  ask({
+    title: `Edit ${name} of ${topic}`,
+    action: "Save",
+    body: [note(setting.description), field("Value", control), hint, h("div", {}, reset)],
+    submit() {
+      const lost = control.value.trim() && loss(setting, control.value);
+      return !lost ? save() : ask({
+        title: `Change ${name} of ${topic}?`,
+        action: "Change setting",
+        isDestructive: true,
+        body: [h("p", {}, "From ", code(setting.value), " to ", code(control.value), "."), h("p", {}, lost)],
+        submit: save,
+      });
+    },
+  });
+}
+
+// Scheduled records
+
+function showScheduled(container, route, name) {
+  const body = h("div");
+  container.append(panel(null, body));
+  route.poll("scheduled", () => ({ topic: name }), ({ rows, total }) => patch(body,
+    rows.length ? h("div", { className: "records" }, table([
+      ["Due", (one) => formatTime(one.due).slice(0, -4), "time"],
+      ["In", (one) => (one.due > Date.now() ? duration(one.due - Date.now()) : "overdue"), "meta"],
+      ["Partition", (one) => String(one.partition), "number partition"],
+      ["Key", (one) => rendered(one.key), "key"],
+      ["Value", (one) => rendered(one.value), "value"],
+    ], rows)) : empty("No records are scheduled. Those that are sent with a delay wait here until they are due."),
+    total > rows.length && note(`Showing the ${count(rows.length)} of ${count(total)} that are due first.`)));
+}
