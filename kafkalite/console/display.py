@@ -118,7 +118,7 @@ def searchable_text(data: bytes | None, kind: str) -> str:
     """Return the text that a search looks at: what is displayed, or for unknown binary data the text within it."""
     if not data:
         return ""
-    if kind in ("int", "msgpack", "hex") or (kind == "auto" and not 32 <= data[0] < 128):  # noqa: PLR2004  (ASCII)
+    if kind in ("int", "msgpack", "hex") or (kind == "auto" and not 32 <= data[0] < 128):
         shown = full_text(data, kind)
         if shown["type"] != "hex" or kind == "hex":
             return str(shown["text"])

@@ -130,7 +130,8 @@ class Subjects:
 
 def _diff(old: list[str], new: list[str]) -> Iterator[tuple[str, str]]:
     """Yield all lines, each with the sign of a unified diff. A comma that only continues a list is no difference."""
-    matcher = difflib.SequenceMatcher(None, *([line.removesuffix(",") for line in one] for one in (old, new)))
+    before, after = ([line.removesuffix(",") for line in one] for one in (old, new))
+    matcher = difflib.SequenceMatcher(None, before, after)
     for tag, old_start, old_end, new_start, new_end in matcher.get_opcodes():
         if tag != "equal":
             yield from (("-", line) for line in old[old_start:old_end])

@@ -57,6 +57,7 @@ export function show(container, route) {
     result = { columns: [], kinds: [], warnings: [], rows: new Map(), cells: MAX_CELLS, isEndless: false, isTruncated: false };
     [plot.element.hidden, rowsPanel.hidden, problem.hidden, stop.hidden] = [true, true, true, false];
     status.textContent = "Running …";
+    fill(rowsPanel);
     try {
       for await (const lines of stream("sql", { query, is_confirmed: isConfirmed }, signal)) {
         if (signal.aborted) return;

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from kafkalite.console.messages import Filter, Raw, search, start
 
 import kafkalite
 from kafkalite.console import messages
-from kafkalite.console.messages import Filter, Raw, search, start
 from tests.conftest import OpenStore
 
 RECORDS = 3000

@@ -1,290 +1,512 @@
-"""The page itself, in Chromium: every screen works, and the browser has nothing to complain about.
+"""Every screen and action of the page, in Chromium: in each view on a file, and on a server and Apache Kafka.
 
-The pictures of `docs/how-to/console.md` come from here: `REWRITE=1` writes them anew.
+Expected values come from the flights file. The pictures of `docs/how-to/console.md` are taken here: `REWRITE=1` renews
+them.
 """
 
+import contextlib
+import json
 import os
-import random
-import subprocess
-import sys
-import threading
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import kafkalite
+from tests.conftest import require
 from tests.kit.apache_kafka import apache_kafka
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, expect
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("chromium")]
+from tests.system.console.kit import chart_labels, console, departing, fill, flights, page_of, values
+
+pytestmark = pytest.mark.full
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
-ITEMS = {"tea": 3, "cup": 9, "pot": 42, "kettle": 65, "honey": 7}
-PEOPLE = ("alice", "bob", "carol", "dave", "erin")
-MARKUP = "<img src=x onerror=document.title='broken'><script>document.title='broken'</script>"
+DOCUMENTED = {
+    "light": ("topics", "records", "dead-letters", "group", "reset", "sql", "overview"),
+    "dark": ("schema", "sql-bars", "queries"),
+    "phone": ("topics", "records", "sql"),
+}
+CANCELED = sum(value["dep_delay"] is None for value in values())
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        found = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        yield found
-        found.close()
+@dataclass
+class Site:
+    """A console with `--write`, and the store that it shows."""
+
+    browser: Browser
+    url: str
+    store: kafkalite.Store
+    backend: str
+    view: str
+    pictures: Path
+
+    @contextlib.contextmanager
+    def open(self, fragment: str = "", refusals: Sequence[int] = ()) -> Iterator[Page]:
+        with page_of(self.browser, self.url + fragment, self.view, refusals) as page:
+            yield page
+            self.check_layout(page)
+
+    def check_layout(self, page: Page) -> None:
+        """Nothing is wider than the window, and no labels of a chart overlap."""
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert page.locator("dialog").evaluate_all("(all) => all.every((one) => one.scrollWidth <= one.clientWidth)")
+        chart_labels(page)
+
+    def picture(self, page: Page, name: str) -> None:
+        self.check_layout(page)
+        is_documented = self.backend == "file" and name in DOCUMENTED[self.view]
+        path = self.pictures / f"{self.backend}-{self.view}-{name}.png"
+        if is_documented and os.environ.get("REWRITE"):
+            path = IMAGES / f"console-{'phone-' * (self.view == 'phone')}{name}.png"
+        page.mouse.move(0, 0)
+        page.screenshot(path=path)
 
 
-@pytest.fixture
-def shop(tmp_path: Path) -> Iterator[Path]:
-    """A shop with a day of orders, and groups that read them; sound at the end."""
-    path, draw = tmp_path / "shop.klite", random.Random(7)
-    now = int(time.time() * 1000)
-    with kafkalite.connect(path) as store:
-        orders = store.topic("orders", partitions=3, value=kafkalite.JSON)
-        times = sorted(now - int(draw.triangular(0, 86_400_000, 20_000_000)) for _ in range(20_000))
-        orders.append_many([order(draw) for _ in times], keys=[customer(draw) for _ in times], timestamps_ms=times)
-        store.topic("customers", cleanup_policy="compact", value=kafkalite.JSON).append_many(
-            [{"name": name.title(), "city": "Lisbon"} for name in PEOPLE], keys=[name.encode() for name in PEOPLE]
-        )
-        store.topic("page-views", partitions=6, retention_ms=604_800_000).append_many([b"/tea"] * 5000)
-        for name, count in ("billing", 19_900), ("shipping", 17_000), ("statistics", 12_000):
-            with store.consumer_group(name, ["orders"]) as group:
-                for _ in group.records(max_records=count):
-                    pass
-    yield path
-    with kafkalite.connect(path) as store:
-        assert store.check().ok
+@pytest.fixture(scope="module", params=["file-light", "file-dark", "file-phone", "server-light", "kafka-light"])
+def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    backend, view = request.param.split("-")
+    directory = tmp_path_factory.mktemp(request.param)
+    target = str(directory / "flights.klite")
+    with contextlib.ExitStack() as stack:
+        if backend == "kafka":
+            require("java")
+            target = f"kafka://{stack.enter_context(apache_kafka(directory, 1)).bootstrap}"
+        store = stack.enter_context(kafkalite.connect(target))
+        fill(store, can_schedule=backend != "kafka")
+        if backend == "server":
+            target = f"kafka://{stack.enter_context(kafkalite.serve(store, port=0)).bootstrap}"
+        stack.enter_context(departing(store))
+        yield Site(browser, stack.enter_context(console(target, "--write")), store, backend, view, directory)
+        assert backend == "kafka" or store.check().ok
 
 
-def order(draw: random.Random) -> dict[str, Any]:
-    item = draw.choice(list(ITEMS))
-    number = draw.randrange(1, 5)
-    return {"item": item, "number": number, "amount": ITEMS[item] * number, "paid": draw.random() < 0.8}
+def front(page: Page) -> Locator:
+    """The front dialog, or else the screen."""
+    return page.locator("main, dialog[open]").last
 
 
-def customer(draw: random.Random) -> bytes:
-    return draw.choice(PEOPLE).encode()
+def click(page: Page, name: str) -> None:
+    front(page).get_by_role("button", name=name, exact=True).click()
 
 
-@contextmanager
-def busy(path: Path) -> Iterator[None]:
-    """Orders come in, and a group reads them."""
-    ending = threading.Event()
-
-    def write() -> None:
-        draw = random.Random(8)
-        with kafkalite.connect(path) as store:
-            orders = store.topic("orders", value=kafkalite.JSON)
-            while not ending.wait(0.1):
-                count = draw.randrange(5, 25)
-                orders.append_many([order(draw) for _ in range(count)], keys=[customer(draw) for _ in range(count)])
-
-    def read() -> None:
-        with kafkalite.connect(path) as store, store.consumer_group("billing", ["orders"]) as group:
-            while not ending.is_set():
-                group.poll(timeout=0.2)
-
-    threads = [threading.Thread(target=each) for each in (write, read)]
-    for thread in threads:
-        thread.start()
-    try:
-        yield
-    finally:
-        ending.set()
-        for thread in threads:
-            thread.join()
+def follow(page: Page, name: str, within: str = "main") -> None:
+    page.locator(within).get_by_role("link", name=re.compile(rf"^{re.escape(name)} ?[\d,]*$")).first.click()
 
 
-@contextmanager
-def console(target: Path | str, *options: str) -> Iterator[str]:
-    """The address of a console, which ends well."""
-    place, name = (target.parent, target.name) if isinstance(target, Path) else (None, target)
-    command = [sys.executable, "-m", "kafkalite", "console", "--store", name, "--no-browser", *options]
-    with subprocess.Popen(command, cwd=place, stderr=subprocess.PIPE, text=True) as child:
-        assert child.stderr is not None
-        try:
-            yield child.stderr.readline().split()[-1]
-        finally:
-            child.terminate()
-            said = child.stderr.read()
-    assert (child.returncode, said.splitlines()[-1]) == (0, "stopped"), said
-    assert "Traceback" not in said
+def row(page: Page, text: str) -> Locator:
+    return page.locator(".scroll tr").filter(has=page.get_by_text(text, exact=True))
 
 
-@contextmanager
-def page_of(browser: Browser, address: str, **options: Any) -> Iterator[Page]:
-    """A page whose console stays empty."""
-    context = browser.new_context(**({"viewport": {"width": 1000, "height": 680}} | options))
-    page = context.new_page()
-    complaints: list[str] = []
-    page.on("console", lambda message: complaints.append(message.text))
-    page.on("pageerror", lambda error: complaints.append(str(error)))
-    page.set_default_timeout(15_000)
-    page.goto(address)
-    yield page
-    assert complaints == []
-    context.close()
+def enter(page: Page, **texts: str) -> None:
+    """Fill in controls, by their labels."""
+    for label, text in texts.items():
+        control = front(page).locator(f'[aria-label="{label.replace("_", " ")}"]')
+        if control.evaluate("(one) => one.tagName") == "SELECT":
+            control.select_option(label=text)
+        else:
+            control.fill(text)
 
 
-def picture(page: Page, name: str, tmp_path: Path) -> None:
-    """Save what the page shows; of the long lists of messages only the upper part."""
-    folder = IMAGES if os.environ.get("REWRITE") else tmp_path
-    folder.mkdir(exist_ok=True)
-    size = page.viewport_size
-    assert size is not None
-    height = 500 if "messages" in name else size["height"]
-    part: Any = {"x": 0, "y": 0, "width": size["width"], "height": height}
-    page.screenshot(path=folder / f"console-{name}.png", clip=part)
+def run_query(page: Page, query: str) -> None:
+    enter(page, Query=query)
+    page.keyboard.press("Control+Enter")
 
 
-def rows(page: Page) -> int:
-    return page.locator("tbody tr").count()
+def clipboard(page: Page, label: str) -> str:
+    click(page, label)
+    expect(page.get_by_label(label)).to_have_text("Copied")
+    return str(page.evaluate("navigator.clipboard.readText()"))
 
 
-def test_every_screen(browser: Browser, shop: Path, tmp_path: Path) -> None:
-    with busy(shop), console(shop) as address, page_of(browser, address, color_scheme="light") as page:
-        page.get_by_role("link", name="orders").wait_for()
+# Records
+
+
+def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
+    to_honolulu = [value for value in values() if value["dest"] == "HNL"]
+    with site.open() as page:
+        follow(page, "flights")
         assert "token" not in page.url
-        page.wait_for_timeout(15_000)  # for the charts
-        picture(page, "topics", tmp_path)
-
-        page.get_by_role("link", name="orders").click()
-        page.get_by_text("100 shown").wait_for()
-        page.get_by_label("Key", exact=True).fill("alice")
-        page.get_by_label("Text", exact=True).fill("kettle")
+        page.get_by_text("100 records.").wait_for()
+        click(page, "Load more")
+        page.get_by_text("200 records.").wait_for()
+        newest = page.locator("td.time").all_inner_texts()
+        assert newest == [kafkalite.model.utc_time(one[2]).strftime("%F %T.000") for one in flights()[:-201:-1]]
+        enter(page, Text='"dest": "hnl"')
         page.keyboard.press("Enter")
-        page.get_by_role("button", name="Search").wait_for()
-        picture(page, "messages", tmp_path)
-        assert rows(page) == 100
-        page.locator("tbody tr").first.focus()
+        page.get_by_text(f"{len(to_honolulu)} matches, searched all").wait_for()
+        expect(page.locator("td.hit mark")).to_have_text(['"dest":"HNL"'] * len(to_honolulu))
+        expect(page.locator("td.hit mark").first).to_be_in_viewport(ratio=1)
+        click(page, "Columns")
+        for name in "carrier", "origin", "dep_delay":
+            page.get_by_label(name, exact=True).check()
+        enter(page, From="oldest first")
+        page.reload()
+        page.get_by_text(f"{len(to_honolulu)} matches").wait_for()
+        expect(page.get_by_label("Text", exact=True)).to_have_value('"dest": "hnl"')
+        cells = [json.dumps(one[name]) for one in to_honolulu for name in ("carrier", "origin", "dep_delay")]
+        expect(page.locator("td.cell")).to_have_text(cells)
+        site.picture(page, "records")
+
+
+def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
+    value, key, _ = next(one for one in flights() if one[1] == b"N14228")
+    with site.open("#topics/flights?key=N14228&from=oldest") as page:
+        page.get_by_text(f"{sum(one[1] == key for one in flights())} matches, searched all").wait_for()
         page.keyboard.press("ArrowDown")
         page.keyboard.press("Enter")
-        page.get_by_role("dialog").get_by_text('"item": "kettle"').wait_for()
+        page.get_by_text("nycflights13").wait_for()
+        page.reload()
+        expect(page.locator("dialog pre")).to_have_text(["N14228", json.dumps(value, indent=2)])
+        expect(page.locator("dialog .json-name")).to_have_text([f'"{name}"' for name in value])
+        site.picture(page, "record")
+        assert json.loads(clipboard(page, "Copy the value")) == value
+        assert clipboard(page, "Copy the key") == "N14228"
+        with page.expect_download() as download:
+            click(page, "Download the value")
+        assert json.loads(download.value.path().read_bytes()) == value
         page.keyboard.press("Escape")
-        page.get_by_role("button", name="Follow live").click()
-        page.get_by_text("new records shown").wait_for()
-        page.get_by_role("button", name="Stop following").click()
+        enter(page, Key="", From="a time (UTC)", Time="2013-01-20T12:00")
+        click(page, "Search")
+        expect(page.locator("td.time").first).to_have_text("2013-01-20 12:00:00.000")
+        enter(page, From="an offset", Offset="1000", Partition="3", Values_as="hexadecimal")
+        expect(page.locator("td.offset").first).to_have_text("1000")
+        expect(page.locator("td.value").first).to_contain_text(b'{"carrier"'.hex(" "))
+        assert set(page.locator("td.partition").all_inner_texts()) == {"3"}
 
-        page.get_by_role("link", name="Groups").focus()
-        page.keyboard.press("Enter")
-        page.get_by_role("link", name="billing").click()
-        page.get_by_text("Members of billing").wait_for()
-        picture(page, "groups", tmp_path)
 
-        page.get_by_role("link", name="Cleaner").click()
-        page.get_by_text("7 days").wait_for()
-        assert page.get_by_role("button", name="Clean now").count() == 0
-
-        page.get_by_role("link", name="SQL").click()
-        page.get_by_label("Query").fill(
-            "SELECT time_bucket(INTERVAL 30 MINUTE, _timestamp) AS time, sum(amount) AS amount\n"
-            "FROM orders WHERE _timestamp < now() - INTERVAL 30 MINUTE GROUP BY time ORDER BY time"
-        )
-        page.keyboard.press("Control+Enter")
-        page.get_by_text("rows.").wait_for()
-        page.locator("canvas").wait_for()
-        picture(page, "sql", tmp_path)
-        page.get_by_role("button", name="Live").click()
-        page.get_by_role("button", name="Run").click()
-        page.locator("tbody tr").nth(3).wait_for()
-        page.get_by_role("button", name="Stop").click()
+def test_following_shows_new_records_that_match(site: Site) -> None:
+    with site.open("#topics/departures?text=JFK") as page:
+        click(page, "Follow live")
+        page.get_by_text(re.compile(r"Following: \d\d+ matches")).wait_for()
+        click(page, "Follow live")
         page.get_by_text("Stopped.").wait_for()
-        page.get_by_label("Query").fill("SELECT nothing FROM orders")
-        page.keyboard.press("Control+Enter")
+        assert {json.loads(one)["origin"] for one in page.locator("td.value").all_inner_texts()} == {"JFK"}
+
+
+# Topics
+
+
+def test_the_tabs_of_a_topic(site: Site) -> None:
+    ends = site.store.topic("flights").end_offsets()
+    with site.open() as page:
+        if site.backend == "kafka":
+            page.get_by_text("does not report topic sizes").wait_for()
+        else:
+            expect(row(page, "flights")).to_contain_text("27,004")
+        site.picture(page, "topics")
+        page.get_by_label("Show internal topics").check()
+        row(page, "_schemas").wait_for()
+        page.locator("h1").click()
+        page.keyboard.press("/")
+        page.keyboard.type("FLIGHTS")
+        expect(page.locator("td.name").first).to_have_text("flights")
+        click(page, "Topic")
+        click(page, "Topic ↑")
+        page.reload()
+        expect(page.locator("td.name").last).to_have_text("flights")
+        follow(page, "flights")
+        follow(page, "Partitions", ".tabs")
+        expect(page.locator("tbody td:nth-child(3)")).to_have_text([str(ends[number]) for number in range(8)])
+        site.picture(page, "partitions")
+        follow(page, "Groups", ".tabs")
+        expect(row(page, "statistics")).to_contain_text(f"{sum(end - end // 2 for end in ends.values()):,}")
+        assert row(page, "departure-board").count() == 0
+        follow(page, "Schema", ".tabs")
+        page.get_by_text("has no subject").wait_for()
+        follow(page, "Scheduled", ".tabs")
+        page.get_by_text("No records are scheduled").wait_for()
+        if site.backend != "kafka":
+            follow(page, "Topics", "header")
+            follow(page, "boarding-calls")
+            follow(page, "Scheduled", ".tabs")
+            expect(page.locator("td.key")).to_have_text([(key or b"").decode() for _, key, _ in flights()[:3]])
+            site.picture(page, "scheduled")
+
+
+def test_a_topic_is_created_and_written(site: Site) -> None:
+    store = site.store
+    with site.open(refusals=[400, 400]) as page:
+        click(page, "Create topic")
+        enter(page, Name="flights")
+        click(page, "Create")
+        page.get_by_text("already exists").wait_for()
+        enter(page, Name="gates", Partitions="2", Retention="30 days")
+        page.locator("textarea").fill("max.message.bytes = 2048")
+        site.picture(page, "create")
+        click(page, "Create")
+        page.get_by_text("There are no records here").wait_for()
+        gates = store.topic("gates", create=False, partitions=2, retention_ms=30 * 86_400_000, max_message_bytes=2048)
+
+        click(page, "Append record")
+        enter(page, Key="N14228", Partition="1", Value='{"gate": ')
+        click(page, "Add header")
+        enter(page, Header_name="source", Header_value="tower")
+        click(page, "Append")
+        page.get_by_text("not valid JSON").wait_for()
+        enter(page, Value='{"gate": "C71"}')
+        site.picture(page, "append")
+        click(page, "Append")
+        page.get_by_text("1 record.").wait_for()
+        assert [(one.partition, *one[4:]) for one in gates.read()] == [
+            (1, b"N14228", b'{"gate": "C71"}', (("source", b"tower"),))
+        ]
+
+
+def test_a_topic_is_altered(site: Site) -> None:
+    runways = site.store.topic("runways", partitions=2, retention_ms=30 * 86_400_000, max_message_bytes=2048)
+    with site.open("#topics/runways", refusals=[400]) as page:
+        follow(page, "Settings", ".tabs")
+        click(page, "Edit retention.ms")
+        enter(page, Value="soon")
+        click(page, "Save")
+        page.get_by_role("alert").get_by_text("soon").wait_for()
+        enter(page, Value="3600000")
+        click(page, "Save")
+        page.get_by_text("Records older than 1 hour will be deleted").wait_for()
+        page.keyboard.press("Enter")  # the focus is on Cancel
+        assert runways.settings["retention_ms"] == 30 * 86_400_000
+        click(page, "Save")
+        page.get_by_text("will be deleted").wait_for()
+        click(page, "Change setting")
+        expect(row(page, "retention.ms")).to_contain_text("1 hour")
+        site.picture(page, "settings")
+        click(page, "Edit max.message.bytes")
+        page.get_by_role("button", name="Use the default").click()
+        click(page, "Save")
+        expect(row(page, "max.message.bytes")).not_to_contain_text("changed")
+        assert runways.settings["retention_ms"] == 3_600_000
+
+        follow(page, "Partitions", ".tabs")
+        click(page, "Add partitions")
+        page.get_by_label("New number of partitions").fill("5")
+        click(page, "Continue")
+        page.get_by_text("from 2 to 5 partitions?").wait_for()
+        click(page, "Add partitions")
+        expect(page.locator("tbody tr")).to_have_count(5)
+
+
+def test_a_topic_is_deleted_after_its_name_is_typed(site: Site) -> None:
+    store = site.store
+    store.topic("taxis", partitions=5).append(b"N14228")
+    store.alter_offsets("ground-crew", {kafkalite.TopicPartition("taxis", 1): 0})
+    with site.open("#topics/taxis") as page:
+        expect(page.locator(".tabs a", has_text="Groups")).to_have_text("Groups1")
+        click(page, "Delete topic")
+        page.get_by_text("1 record in 5 partitions").wait_for()
+        page.get_by_text("its offsets in 1 group: ground-crew").wait_for()
+        page.get_by_label("to confirm").fill("taxi")
+        click(page, "Delete topic")
+        page.get_by_text("Type taxis to confirm").wait_for()
+        site.picture(page, "delete")
+        assert "taxis" in store.topics()
+        page.get_by_label("to confirm").fill("taxis")
+        click(page, "Delete topic")
+        row(page, "flights").wait_for()
+        expect(row(page, "taxis")).to_have_count(0)
+        assert "taxis" not in store.topics()
+
+
+def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
+    retries = site.store.topic("retries", value=kafkalite.JSON)
+    with site.open("#topics/flights.failed") as page:
+        follow(page, "Dead letters", ".tabs")
+        page.get_by_role("button", name=f"Resend all {CANCELED}").wait_for()
+        page.locator("td.problem").first.click()
+        page.get_by_text("_dlq.errors.message").wait_for()
+        page.keyboard.press("Escape")
+        for index in 0, 2:
+            page.get_by_role("checkbox").nth(index).check()
+        chosen = [json.loads(page.locator("td.value:last-child").nth(index).inner_text()) for index in (0, 2)]
+        site.picture(page, "dead-letters")
+        click(page, "Resend 2 selected")
+        page.get_by_text("2 records to flights").wait_for()
+        enter(page, Send_to_another_topic="retries")
+        page.get_by_text("2 records to retries").wait_for()
+        click(page, "Resend")
+        page.get_by_text("Resent 2 dead letters.").wait_for()
+        assert [record.value for record in retries.read()] == chosen
+        click(page, f"Resend all {CANCELED - 2}")
+        enter(page, Send_to_another_topic="retries")
+        click(page, "Resend")
+        page.get_by_text("No dead letters are waiting").wait_for()
+    canceled = [value for value in values() if value["dep_delay"] is None]
+    assert Counter(str(record.value) for record in retries.read()) == Counter(map(str, canceled))
+
+
+# Groups
+
+
+def test_offsets_are_reset_after_a_preview(site: Site) -> None:
+    def committed() -> dict[int, int | None]:
+        return {one.partition: one.committed for one in site.store.groups("billing")[0].partitions}
+
+    before, since = committed(), 1_358_208_000_000  # January 15
+    earlier = Counter(one.partition for one in site.store.topic("flights").read() if one.timestamp_ms < since)
+    with site.open(refusals=[400]) as page:
+        page.get_by_role("table").wait_for()
+        page.keyboard.press("2")
+        page.locator("canvas").wait_for()
+        site.picture(page, "groups")
+        follow(page, "departure-board")
+        page.get_by_text("Stable").wait_for()
+        page.locator("canvas").wait_for()
+        site.picture(page, "group")
+        click(page, "Reset offsets")
+        click(page, "Preview")
+        page.get_by_text("partitions of departure-board?").wait_for()
+        click(page, "Reset offsets")
+        page.get_by_role("alert").get_by_text("member").wait_for()
+
+        page.goto(page.url.replace("departure-board", "billing"))
+        expect(page.locator("dialog")).to_have_count(0)
+        click(page, "Reset offsets")
+        enter(page, Reset_to="a time (UTC)", Time="2013-01-15T00:00")
+        click(page, "Preview")
+        expect(page.locator("dialog td b")).to_have_text([str(earlier[number]) for number in range(8)])
+        page.get_by_text(f"goes back by {sum(filter(None, before.values())) - earlier.total():,} offsets").wait_for()
+        site.picture(page, "reset")
+        assert committed() == before
+        click(page, "Reset offsets")
+        page.get_by_text("Reset 8 partitions of billing.").wait_for()
+        assert committed() == earlier
+        click(page, "Reset offsets")
+        enter(page, Topic="flights", Partition="2", Reset_to="the current offset, shifted")
+        page.get_by_label("Shift by").fill("3")
+        click(page, "Preview")
+        page.get_by_text("skips 3 offsets").wait_for()
+        click(page, "Reset offsets")
+        page.get_by_text("Reset 1 partition of billing.").wait_for()
+        assert committed() == earlier + Counter({2: 3})
+
+        click(page, "Delete group")
+        page.get_by_text("offsets in 8 partitions of flights").wait_for()
+        click(page, "Delete group")
+        row(page, "statistics").wait_for()
+        expect(row(page, "billing")).to_have_count(0)
+
+
+# Schemas, queries and the overview
+
+
+def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
+    with site.open("#topics/delays") as page:
+        expect(page.locator("td.value").first).to_contain_text('"origin":')
+        click(page, "Append record")
+        page.get_by_text("This topic has a schema").wait_for()
+        click(page, "Cancel")
+        follow(page, "Schema", ".tabs")
+        page.get_by_text('"unknown"').wait_for()
+        follow(page, "Schemas", "header")
+        follow(page, "delays-value")
+        enter(page, Compare_with="1")
+        page.reload()
+        expect(page.locator("del")).to_have_text(['"type": "int"'])
+        added = '"type": "long" }, { "name": "origin", "type": "string", "default": "unknown"'
+        assert Counter(" ".join(page.locator("ins").all_inner_texts()).split()) == Counter(added.split())
+        site.picture(page, "schema")
+        enter(page, Compare_with="nothing", Version="1")
+        page.get_by_text("id 1").wait_for()
+        assert [one["type"] for one in json.loads(clipboard(page, "Copy the schema"))["fields"]] == ["string", "int"]
+
+
+def test_persistent_queries_show_their_lag_and_errors(site: Site) -> None:
+    with site.open("#queries") as page:
+        expect(row(page, "by_origin")).to_contain_text("27,004")
+        expect(row(page, "codes")).to_contain_text("Could not convert")
+        expect(row(page, "late")).to_contain_text("not started")
+        site.picture(page, "queries")
+        row(page, "late").locator("b").click()
+        assert clipboard(page, "Copy the SQL") == "CREATE STREAM late AS SELECT * FROM flights WHERE dep_delay > 60"
+        click(page, "Drop query")
+        page.get_by_text("keeps its records").wait_for()
+        click(page, "Drop query")
+        expect(page.locator("dialog")).to_have_count(0)
+        expect(row(page, "late")).to_have_count(0)
+    assert [one["name"] for one in site.store.sql("SHOW QUERIES")] == ["by_origin", "codes"]
+
+
+def test_the_overview(site: Site) -> None:
+    with site.open("#overview") as page:
+        if site.backend == "kafka":
+            page.get_by_text("does not report its disk usage").wait_for()
+        else:
+            page.get_by_text("There is no continuous backup").wait_for()
+            page.get_by_text("The file system has").wait_for()
+            expect(page.locator("tbody a").first).to_have_text("flights")
+        page.get_by_text("opened the store's files" if site.backend == "file" else "only one broker").wait_for()
+        assert "Time (UTC)" in chart_labels(page)
+        site.picture(page, "overview")
+        if site.backend == "file":
+            click(page, "Clean now")
+            click(page, "Clean now")
+            page.get_by_text("and freed").wait_for()
+
+
+# SQL
+
+
+def test_a_chart_has_one_series_per_group(site: Site) -> None:
+    with site.open("#sql") as page:
+        page.locator("summary", has_text=re.compile("^flights$")).click()
+        enter(page, Query="SELECT ")
+        page.get_by_role("button", name="dep_delay bigint").click()
+        expect(page.get_by_label("Query", exact=True)).to_have_value('SELECT "dep_delay"')
+        run_query(
+            page,
+            "SELECT _timestamp::DATE AS day, origin, round(avg(dep_delay), 1) AS delay\n"
+            "FROM flights\nGROUP BY day, origin\nORDER BY day, origin",
+        )
+        page.get_by_text(f"{len({(time // 86_400_000, one['origin']) for one, _, time in flights()})} rows.").wait_for()
+        expect(page.locator(".u-legend .u-label")).to_have_text(["day", "EWR", "JFK", "LGA"])
+        assert {"day", "delay"} <= set(chart_labels(page))
+        site.picture(page, "sql")
+        enter(page, X_axis="origin", Series="none")
+        page.get_by_text("Showing the first 60 of").wait_for()
+        page.reload()
+        expect(page.get_by_label("Query", exact=True)).to_have_value(re.compile("avg"))
+        assert page.locator("tbody tr").count() == 0
+        for example in "Records", "Summary", "By hour":
+            click(page, example)
+            click(page, "Run")
+            page.get_by_role("status").get_by_text(re.compile(r"^[\d,]+ rows\.$")).wait_for()
+            site.check_layout(page)
+        run_query(page, "SELECT nothing FROM flights")
         page.get_by_role("alert").get_by_text("nothing").wait_for()
 
 
-def test_a_live_table_updates_and_removes_rows(browser: Browser, tmp_path: Path) -> None:
-    path = tmp_path / "shop.klite"
-    with kafkalite.connect(path) as store:
-        orders = store.topic("orders", value=kafkalite.JSON)
-        orders.append({"item": "tea"})
-        with console(path) as address, page_of(browser, address) as page:
-            page.get_by_role("link", name="SQL").click()
-            page.get_by_label("Query").fill(
-                "SELECT item, count(*) AS n FROM orders GROUP BY item HAVING count(*) < 3 EMIT CHANGES"
-            )
-            page.keyboard.press("Control+Enter")
-            cells = page.locator("td.value, td.number")
-            expect(cells).to_have_text(["tea", "1"], timeout=60_000)
-            for item, shown in ("pot", "tea 1 pot 1"), ("tea", "tea 2 pot 1"), ("tea", "pot 1"):
-                orders.append({"item": item})
-                expect(cells).to_have_text(shown.split(), timeout=60_000)
+def test_a_live_result_updates_in_place(site: Site) -> None:
+    counts = Counter(value["origin"] for value in values())
+    with site.open("#sql") as page:
+        run_query(page, "SELECT origin, count(*) AS flights FROM flights GROUP BY origin EMIT CHANGES")
+        for origin, count in counts.items():
+            expect(page.locator(".bars > div", has_text=origin)).to_have_text(f"{origin}{count:,}")
+        assert (page.locator(".bars .track").count(), page.locator("tbody tr").count()) == (3, 3)
+        site.picture(page, "sql-bars")
+        run_query(page, "SELECT origin, count(*) AS flights FROM departures GROUP BY origin EMIT CHANGES")
+        expect(page.locator("tbody tr")).to_have_count(3)
+        order, cell = page.locator("td.cell").all_inner_texts(), page.locator("td.number").first.element_handle()
+        page.wait_for_function("([cell, old]) => cell.innerText !== old", arg=[cell, cell.inner_text()])
+        assert cell.evaluate("(one) => one.isConnected")
+        assert page.locator("td.cell").all_inner_texts() == order
+        click(page, "Stop")
+        page.get_by_text("Stopped. 3 rows.").wait_for()
 
 
-def test_a_phone_in_the_dark(browser: Browser, shop: Path, tmp_path: Path) -> None:
-    phone = {"viewport": {"width": 390, "height": 760}, "color_scheme": "dark", "device_scale_factor": 1}
-    with busy(shop), console(shop) as address, page_of(browser, address, **phone) as page:
-        page.get_by_role("link", name="orders").wait_for()
-        for name in "Messages", "Groups", "Cleaner", "SQL", "Topics":
-            page.get_by_role("link", name=name, exact=True).click()
-            page.wait_for_timeout(3000)
-            assert page.evaluate("document.documentElement.scrollWidth") <= 390, name
-            if name in ("Topics", "Messages"):
-                picture(page, f"phone-{name.lower()}", tmp_path)
-
-
-def test_nothing_of_a_record_is_markup(browser: Browser, tmp_path: Path) -> None:
-    path = tmp_path / "shop.klite"
-    with kafkalite.connect(path) as store:
-        orders = store.topic("orders", value=kafkalite.JSON)
-        orders.append({MARKUP: MARKUP}, key=MARKUP.encode(), headers=[(MARKUP, MARKUP.encode())])
-        store.topic("orders").append_many([b'{"broken": ', b"\xff" * 1_000_000, None])
-        store.alter_offsets(MARKUP, {kafkalite.TopicPartition("orders", 0): 0})
-    with console(path, "--write") as address, page_of(browser, address) as page:
-        page.get_by_role("link", name="orders").click()
-        page.locator("tbody tr").nth(3).click()
-        page.get_by_role("dialog").get_by_text("Headers").wait_for()
-        page.keyboard.press("Escape")
-        page.get_by_text("Append a record").click()
-        page.get_by_label("Value", exact=True).fill(MARKUP)
-        page.get_by_role("button", name="Append").click()
-        page.get_by_text("offset 4.").wait_for()
-        page.get_by_role("link", name="Groups").click()
-        page.get_by_text("Members of").wait_for()
-        page.get_by_role("link", name="SQL").click()
-        page.get_by_role("button", name="Run").click()
-        page.get_by_text("5 rows.").wait_for()
-        page.get_by_role("link", name="Cleaner").click()
-        page.get_by_role("button", name="Clean now").click()
-        page.get_by_text("freed.").wait_for()
-        assert page.title() == "Cleaner · shop.klite"
-        assert page.locator("main img, main script").count() == 0
-
-
-@pytest.mark.full
-def test_apache_kafka_shows_offsets_and_says_what_it_lacks(browser: Browser, tmp_path: Path) -> None:
-    with apache_kafka(tmp_path, 1) as broker:
-        with kafkalite.connect(f"kafka://{broker.bootstrap}") as store:
-            store.topic("orders").append_many([b'{"item": "tea"}', b'{"item": "pot"}'])
-        with console(f"kafka://{broker.bootstrap}") as address, page_of(browser, address) as page:
-            page.get_by_text("does not report topic sizes").wait_for()
-            page.get_by_text("3 offsets").wait_for()
-            page.get_by_role("link", name="orders").click()
-            page.get_by_text("2 shown").wait_for()
-            page.get_by_role("link", name="Cleaner").click()
-            page.get_by_text("does not report its cleaner").wait_for()
-            page.get_by_text("Retention time").wait_for()
-
-
-def test_every_page_works_on_a_server(browser: Browser, shop: Path) -> None:
-    with (
-        kafkalite.serve(shop, port=0) as server,
-        console(f"kafka://{server.bootstrap}") as address,
-        page_of(browser, address) as page,
-    ):
-        page.get_by_text("On disk").wait_for()
-        page.get_by_role("link", name="orders").click()
-        page.get_by_text("100 shown").wait_for()
-        page.get_by_role("link", name="Groups").click()
-        page.get_by_text("Members of").wait_for()
-        page.get_by_role("link", name="Cleaner").click()
-        page.get_by_text("Retention time").wait_for()
-        page.get_by_role("link", name="SQL").click()
-        page.get_by_role("button", name="Run").click()
-        page.get_by_text("rows.").wait_for()
+def test_a_statement_that_writes_asks_first(site: Site) -> None:
+    site.store.topic("drafts").append(b"{}")
+    with site.open("#sql") as page:
+        for answer in "Cancel", "Run statement":
+            assert "drafts" in site.store.topics()
+            run_query(page, "DROP STREAM drafts DELETE TOPIC")
+            page.get_by_text("permanently deletes the topic").wait_for()
+            click(page, answer)
+            expect(page.locator("dialog")).to_have_count(0)
+        page.get_by_text("Deleted the topic drafts.").wait_for()
+    assert "drafts" not in site.store.topics()
