@@ -21,7 +21,7 @@ HISTORY_POINTS: Final = 900
 """The number of points in the charts."""
 MAX_LAG_HISTORIES: Final = 200
 """The number of groups whose lag is recorded. Those with the highest lag come first."""
-LARGEST_TOPICS: Final = 10
+LARGEST_TOPICS: Final = 5
 CHARTED: Final = ("records_per_s", "journal_bytes")
 
 
@@ -41,6 +41,8 @@ class Live:
         self._store = store
         self._history: deque[Row] = deque(maxlen=HISTORY_POINTS)
         self._snapshot: Snapshot | None = None
+        self._bases: deque[Sample] = deque(maxlen=2)
+        """The samples of the last two points. Rates are since the older one, so their interval is never very short."""
         self._error: str | None = None
         self._changed = threading.Condition()
         self._requested = 1
@@ -122,13 +124,16 @@ class Live:
                 self._changed.wait_for(lambda: self._requested > self._completed, pause)
 
     def _add(self, now: Sample) -> None:
-        before = self._snapshot
-        totals: dict[str, Any] = compare(now._replace(time=now.time - 1) if before is None else before.sample, now)
+        bases = self._bases
+        is_point = bool(bases) and now.time - bases[-1].time >= INTERVAL_SECONDS / 4
+        if is_point or not bases:
+            bases.append(now)
+        totals: dict[str, Any] = compare(bases[0] if len(bases) > 1 else now._replace(time=now.time - 1), now)
         topics = {one["topic"]: one for one in totals.pop("topics")}
         groups = {one["group"]: one | {"type": now.groups[one["group"]].type} for one in totals.pop("groups")}
         totals |= {"topics": len(topics), "groups": len(groups)}
         totals["partitions"] = sum(one["partitions"] for one in topics.values())
         self._snapshot = Snapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
-        if before is not None:
+        if is_point:
             lags = {name: groups[name]["lag"] for name in list(groups)[:MAX_LAG_HISTORIES]}
             self._history.append({"time": round(time(), 2), "lags": lags} | {one: totals.get(one) for one in CHARTED})

@@ -85,7 +85,7 @@ export class Chart {
     this.#plot?.destroy();
     const { names, x, y, isTime, isBytes, isScatter, hasIntegerX, hasIntegerY } = this.options;
     const axis = { stroke: cssValue("--muted"), grid: { stroke: cssValue("--line"), width: 1 }, ticks: { show: false }, font: FONT, labelFont: FONT, labelSize: 20 };
-    const shown = (format) => (_, value) => (value === null || value === undefined ? "–" : format(value));
+    const shown = (format) => (_, value) => (value === null || value === undefined ? "" : format(value));
     const series = names.map((label, index) => {
       const stroke = cssValue(colorName(index));
       const line = { width: 2, dash: DASHES[Math.floor(index / COLORS)], fill: names.length === 1 ? `${stroke}22` : undefined };

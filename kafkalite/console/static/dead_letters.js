@@ -39,7 +39,7 @@ export function showDeadLetters(container, route, topic, onDeadLetter) {
       ["Group", (one) => one.group, "key", "group"],
       ["Attempts", (one) => count(one.attempts), "number wide", "attempts"],
       ["Key", (one) => rendered(one.key), "key"],
-      ["Error", (one) => one.error, "value problem", "error"],
+      ["Error", (one) => one.error && h("span", { className: "error" }, one.error), "reason", "error"],
       ["Value", (one) => rendered(one.value), "value"],
     ],
     onOpen: (one) => openRecord(topic, one.partition, one.offset, {}, route.signal).catch(showError),

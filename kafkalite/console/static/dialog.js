@@ -48,6 +48,7 @@ export function ask({ title, body, action, isDestructive = false, submit = () =>
     }
   }
 
+  form.oninput = () => { problem.hidden = true; };
   form.onsubmit = (event) => {
     event.preventDefault();
     running = run();

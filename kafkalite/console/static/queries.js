@@ -11,7 +11,7 @@ export function show(container, route) {
   container.append(heading("Persistent queries"), panel(null, listing(route, "queries", {
     searchLabel: "Find a query",
     columns: () => [
-      ["Query", (one) => [h("b", {}, one.name), h("span", { className: "description problem" }, one.error)], "name", "name"],
+      ["Query", (one) => [h("b", {}, one.name), h("span", { className: "error" }, one.error)], "name", "name"],
       ["Status", statusBadge, "", "status"],
       ["Source", (one) => link("topics", one.source), "name wide", "source"],
       ["Target", (one) => link("topics", one.target), "name wide", "target"],

@@ -5,7 +5,7 @@ import { count, plural } from "./format.js";
 import { highlight } from "./highlight.js";
 import { listing } from "./listing.js";
 
-const CONTEXT_LINES = 8;
+const CONTEXT_LINES = 20;
 
 export function show(container, route) {
   if (route.path[1]) return container.append(heading(route.path[1], ["Schemas", "#schemas"]), subjectPanel(route, route.path[1], null, ""));

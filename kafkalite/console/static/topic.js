@@ -40,7 +40,6 @@ export function show(container, route) {
 
   container.append(heading(name, ["Topics", "#topics"], actions), summary, tabs, content);
   drawTabs();
-  tabs.querySelector("[aria-current]").scrollIntoView({ block: "nearest", inline: "center" });
   route.poll("topic", () => ({ topic: name }), (result) => {
     info = result;
     drawTabs();

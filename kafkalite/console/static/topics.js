@@ -7,7 +7,7 @@ import { listing } from "./listing.js";
 import * as topic from "./topic.js";
 
 const RETENTIONS = [["", "default"], [3600000, "1 hour"], [86400000, "1 day"], [604800000, "7 days"], [2592000000, "30 days"], [-1, "forever"]];
-const POLICIES = [["", "default (delete)"], ["compact", "compact"], ["compact,delete", "compact and delete"]];
+const POLICIES = [["", "default"], ["compact", "compact"], ["compact,delete", "compact and delete"]];
 
 export function show(container, route) {
   if (route.path[1]) return topic.show(container, route);

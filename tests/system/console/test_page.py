@@ -31,7 +31,7 @@ IMAGES = Path(__file__).parents[3] / "docs" / "images"
 DOCUMENTED = {
     "light": ("topics", "records", "dead-letters", "group", "reset", "sql", "overview"),
     "dark": ("schema", "sql-bars", "queries"),
-    "phone": ("topics", "records", "sql"),
+    "phone": ("topics", "records"),
 }
 CANCELED = sum(value["dep_delay"] is None for value in values())
 
@@ -318,7 +318,7 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
     with site.open("#topics/flights.failed") as page:
         follow(page, "Dead letters", ".tabs")
         page.get_by_role("button", name=f"Resend all {CANCELED}").wait_for()
-        page.locator("td.problem").first.click()
+        page.locator("td.reason").first.click()
         page.get_by_text("_dlq.errors.message").wait_for()
         page.keyboard.press("Escape")
         for index in 0, 2:
