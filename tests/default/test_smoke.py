@@ -9,11 +9,10 @@ from pathlib import Path
 
 import confluent_kafka
 import pytest
-from starlette.testclient import TestClient
 
 import kafkalite
-from kafkalite.console.app import app
 from tests.conftest import OpenStore
+from tests.default.console.kit import api_of
 from tests.kit import procs
 from tests.kit.forks import Forked
 from tests.kit.manual_clock import PATIENCE_S, until
@@ -177,12 +176,12 @@ def test_the_command_line_works_in_a_pipeline(store: kafkalite.Store) -> None:
 
 def test_the_console_runs_a_query_in_a_separate_process(store: kafkalite.Store) -> None:
     store.topic("bills", value=kafkalite.JSON).append_many([{"amount": 3}, {"amount": 4}])
-    with TestClient(app(store, str(store.path), "secret", write=False), base_url="http://127.0.0.1:8080") as browser:
-        browser.get("/", params={"token": "secret"})
-        assert browser.get("/api/sql/prepare").json() == {}
-        events = browser.get("/api/sql", params={"query": "SELECT sum(amount) AS total FROM bills"}).text
-    assert [json.loads(event.removeprefix("data: ")) for event in events.strip().split("\n\n")] == [
+    with api_of(store) as api:
+        api("prepare_sql")
+        lines = api("sql", query="SELECT sum(amount) AS total FROM bills").splitlines()
+    assert list(map(json.loads, lines)) == [
         {"is_endless": False, "columns": ["total"]},
+        {"kinds": ["number"]},
         [7],
-        {"is_truncated": False},
+        {"is_truncated": False, "warnings": []},
     ]

@@ -18,7 +18,7 @@ import kafkalite
 import kafkalite.aio
 from kafkalite import FencedMemberError, OffsetOutOfRangeError, Store, TopicPartition, UnknownTopicError
 from kafkalite.api.store import engine_of
-from kafkalite.console import messages
+from kafkalite.console.search import search
 from kafkalite.formats.records import control, native
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.group_log import Committed
@@ -109,7 +109,7 @@ def test_old_offsets_are_refused_everywhere(store: Store, topic: Raw) -> None:
     calls: list[Callable[[], object]] = [
         lambda: topic.read(0, start=70),
         lambda: store.alter_offsets("g", {FIRST: 70}),
-        lambda: messages.search(topic, {0: 70}, messages.Filter(), 10, backwards=False),
+        lambda: search(topic, {0: 70}, bool, lambda _: {}, 10, backward=False),
         lambda: as_member(lambda group: group.commit({FIRST: 70})),
         lambda: as_member(lambda group: group.seek(FIRST, 70)),
         send_offsets,

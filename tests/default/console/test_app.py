@@ -1,139 +1,238 @@
-"""The routes, through starlette's test client. `test_page.py` drives the page itself."""
+"""The console's API. `tests/system/console` drives the page itself."""
 
-import asyncio
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from starlette.testclient import TestClient
 
 import kafkalite
-from kafkalite.console.app import app
-from kafkalite.console.live import Live
+from kafkalite import TopicPartition
+from kafkalite.console import live
+from kafkalite.console.app import STATIC
+from kafkalite.formats.records.dead_letter import letter_headers
 from tests.conftest import OpenStore
+from tests.default.console.kit import ORIGIN, TOKEN, Api, api_of
 
-TOKEN = "secret"
-HOSTILE = "<img src=x onerror=alert(1)>\ud800"
+WRITES = (
+    "create_topic", "alter_topic", "delete_topic", "clean", "append", "resend", "reset_offsets", "delete_group",
+    "drop_query",
+)  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live, "WAIT_SECONDS", 60)
 
 
 @pytest.fixture
 def shop(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
     store = open_store(tmp_path / "shop.klite")
     orders = store.topic("orders", value=kafkalite.JSON)
-    orders.append({"item": "tea", "amount": 3}, key=b"alice", headers=[("source", b"shop")])
-    orders.append({"item": HOSTILE.encode("ascii", "ignore").decode()})
+    orders.append({"item": "tea", "to": {"city": "Zürich"}}, key=b"alice", headers=[("via", b"shop"), ("via", None)])
+    orders.append({"item": "pot"})
     return store
 
 
-def client_of(store: kafkalite.Store, *, write: bool = False) -> TestClient:
-    """A browser that has not seen the console yet."""
-    return TestClient(app(store, str(store.path), TOKEN, write=write), base_url="http://127.0.0.1:8080")
-
-
 @pytest.fixture
-def client(shop: kafkalite.Store) -> Iterator[TestClient]:
-    """A browser that has opened the page with its token."""
-    with client_of(shop) as client:
-        assert client.get("/", params={"token": TOKEN}).status_code == 200
-        yield client
+def api(shop: kafkalite.Store) -> Iterator[Api]:
+    with api_of(shop, write=True) as found:
+        yield found
 
 
-def test_only_the_token_opens_the_page(shop: kafkalite.Store) -> None:
-    client = client_of(shop)
-    assert [client.get(path).status_code for path in ("/", "/?token=wrong", "/api/store?token=secret")] == [403] * 3
-    assert client.get("/?token=secret").status_code == 200
-    assert client.get("/api/store").json()["topics"] == ["orders"]
+def state_of(store: kafkalite.Store) -> object:
+    return store.partition_stats(), store.groups(), store.stats().commits
 
 
-def test_other_names_and_other_pages_are_refused(client: TestClient) -> None:
-    assert client.get("/api/store", headers={"host": "evil.example:8080"}).status_code == 400
-    for site, status in ("cross-site", 403), ("same-site", 403), ("none", 403), ("same-origin", 200):
-        assert client.get("/api/store", headers={"sec-fetch-site": site}).status_code == status
+# Access
 
 
-def test_every_answer_forbids_scripts_of_others(client: TestClient) -> None:
-    for path in "/", "/api/store", "/static/main.js", "/nothing":
-        policy = client.get(path).headers["content-security-policy"]
+def test_every_operation_needs_the_token_and_the_own_origin(api: Api, shop: kafkalite.Store) -> None:
+    paths = [route.path for route in api.client.app.routes if route.path.startswith("/api/")]  # type: ignore[attr-defined]
+    assert {f"/api/{name}" for name in (*WRITES, "sql")} < set(paths)
+    before = state_of(shop)
+    for headers in (
+        {"authorization": ""}, {"authorization": TOKEN}, {"authorization": "Bearer wrong"},
+        {"authorization": "", "cookie": f"token={TOKEN}"}, {"host": "evil.example:8080"},
+        {"origin": "http://evil.example"}, {"origin": "null"}, {"origin": ORIGIN + "1"},
+        {"sec-fetch-site": "same-site"}, {"sec-fetch-site": "cross-site"}, {"sec-fetch-site": "none"},
+    ):  # fmt: skip
+        statuses = {api.client.post(f"{path}?token={TOKEN}", json={}, headers=headers).status_code for path in paths}
+        assert statuses == {403}, headers
+    assert api.client.get("/api/clean").status_code == 405
+    assert api.client.get("/static/../api/about", headers={"authorization": ""}).status_code == 403
+    assert state_of(shop) == before
+
+
+def test_nothing_is_written_without_the_option(shop: kafkalite.Store) -> None:
+    before = state_of(shop)
+    with api_of(shop) as api:
+        for name in WRITES:
+            response = api.client.post(f"/api/{name}", json={})
+            assert (response.status_code, "--write" in response.json()["error"]) == (403, True)
+    assert state_of(shop) == before
+
+
+def test_every_response_forbids_markup_and_other_hosts(api: Api) -> None:
+    for path in "/", "/api/about", "/static/main.js", "/nothing":
+        response = api.client.get(path)
+        policy = response.headers["content-security-policy"]
         assert "default-src 'none'; script-src 'self';" in policy
+        assert "require-trusted-types-for 'script'" in policy
         assert "unsafe" not in policy
-
-
-def test_messages_are_found_and_opened(client: TestClient) -> None:
-    found = client.get("/api/messages", params={"topic": "orders", "from": "newest"}).json()
-    assert [(one["offset"], one["value"]["type"]) for one in found["records"]] == [(1, "json"), (0, "json")]
-    place = "topic=orders&partition=0&offset=0"
-    record = client.get(f"/api/record?{place}").json()
-    assert json.loads(record["value"]["text"]) == {"item": "tea", "amount": 3}
-    assert record["headers"][0][0] == "source"
-    saved = client.get(f"/api/value?{place}")
-    assert saved.content == b'{"item":"tea","amount":3}'
-    assert saved.headers["content-disposition"].startswith("attachment")
+        assert "set-cookie" not in response.headers
+    for file in STATIC.glob("[a-t]*.js"):
+        assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|eval\(|https?://", file.read_text("utf-8")), file
 
 
 @pytest.mark.parametrize(
-    ("query", "said"),
+    ("operation", "arguments", "reason"),
     [
-        ("topic=nothing", "nothing"),
-        ("from=oldest", "topic"),
-        ("topic=orders&partition=9", "no partition 9"),
-        ("topic=orders&from=yesterday", "yesterday"),
-        ("topic=orders&cursor=[", "Expecting"),
-        ("topic=orders&cursor=[1]", "cursor"),
+        ("topic", {"topic": "nothing"}, "nothing"),
+        ("topic", {}, "topic"),
+        ("topics", {"listing": {"page": 0}}, "page"),
+        ("search", {"topic": "orders", "selection": {"partition": 9}}, "no partition 9"),
+        ("search", {"topic": "orders", "selection": {"start": "time", "at": "yesterday"}}, "'yesterday' is not a time"),
+        ("search", {"topic": "orders", "selection": {"start": "offset", "at": "1e3"}}, "whole number"),
+        ("search", {"topic": "orders", "selection": {}, "cursor": [1]}, "cursor"),
+        ("search", {"topic": "orders", "selection": {}, "cursor": {"0": 9}}, "no offset 9"),
+        ("record", {"topic": "orders", "partition": 0, "offset": 2**70, "selection": {}}, "offset"),
+        ("append", {"topic": "orders", "key": ["hex", "0g"], "value": ["null", ""], "headers": []}, "key is not valid"),
+        ("append", {"topic": "orders", "key": ["null", ""], "value": ["json", "{"], "headers": []}, "not valid JSON"),
+        ("create_topic", {"topic": "orders", "partitions": 1, "settings": {}}, "already exists"),
+        ("create_topic", {"topic": "new", "partitions": 1, "settings": {"colour": "red"}}, "colour"),
+        ("delete_topic", {"topic": "orders", "topic_id": "other"}, "created again"),
+        ("alter_topic", {"topic": "orders", "topic_id": "other", "settings": {"retention.ms": "1"}}, "created again"),
+        ("resend", {"topic": "orders", "topic_id": "other", "letters": []}, "created again"),
+        ("reset_offsets", {"group": "nobody", "changes": []}, "nobody"),
+        ("subject", {"subject": "nothing"}, "no subject"),
     ],
 )
-def test_a_wrong_question_is_an_error_with_words(client: TestClient, query: str, said: str) -> None:
-    answer = client.get(f"/api/messages?{query}")
-    assert answer.status_code == 400
-    assert said in answer.json()["error"]
+def test_a_wrong_request_is_explained_and_changes_nothing(
+    api: Api, shop: kafkalite.Store, operation: str, arguments: dict[str, Any], reason: str
+) -> None:
+    before = state_of(shop)
+    assert reason in api.error(operation, **arguments)
+    assert state_of(shop) == before
 
 
-def test_nothing_is_written_unless_it_is_allowed(client: TestClient, shop: kafkalite.Store) -> None:
-    record = {"topic": "orders", "key": "bob", "value": "{}"}
-    assert client.post("/api/append", json=record).status_code == 404
-    assert client.post("/api/clean", json={}).status_code == 404
-    with client_of(shop, write=True) as writer:
-        writer.get("/", params={"token": TOKEN})
-        assert writer.post("/api/append", json=record).json() == {"partition": 0, "offset": 2}
-        assert writer.post("/api/clean", json={}).status_code == 200
-        assert writer.post("/api/append", content="{").status_code == 400
-    assert [record.key for record in shop.topic("orders").tail(1)] == [b"bob"]
+# Lists
 
 
-def test_the_cleaner_says_what_it_keeps(client: TestClient) -> None:
-    (orders,) = client.get("/api/cleaning").json()["topics"]
-    assert orders == {"topic": "orders", "cleanup_policy": "delete", "retention_ms": -1, "retention_bytes": -1}
+def test_a_list_is_searched_sorted_and_paged(shop: kafkalite.Store) -> None:
+    for number in range(60):
+        shop.topic(f"t{number:02}", partitions=1 + number % 3)
+    shop.topic("_hidden")
+    with api_of(shop, write=True) as api:
+
+        def names(**listing: object) -> list[str]:
+            return [one["topic"] for one in api("topics", listing=listing)["rows"]]
+
+        assert names() + names(page=2) == shop.topics()[1:]
+        assert names(page=99) == names(page=2)
+        assert names(search="T5", sort="-partitions")[:5] == ["t50", "t53", "t56", "t59", "t52"]
+        assert api("topics", internal=True)["total"] == 62
+        api("create_topic", topic="t5", partitions=9, settings={})
+        assert names(sort="-partitions")[0] == "t5"  # a list includes the console's own writes
 
 
-def test_figures_come_with_their_history(shop: kafkalite.Store) -> None:
-    async def second_view() -> tuple[dict[str, object], dict[str, object]]:
-        live = Live(shop)
-        looking = asyncio.create_task(live.run())
-        views = live.views()
-        first, second = await anext(views), await anext(views)
-        looking.cancel()
-        return first, second
-
-    first, second = asyncio.run(second_view())
-    assert first == {"history": []}
-    assert second["topic_count"] == 1
-    assert second["journal_bytes"]
-
-
-def test_a_server_reports_the_same_metrics_as_its_store(shop: kafkalite.Store) -> None:
-    with kafkalite.serve(shop, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
-
-        async def view() -> dict[str, Any]:
-            live = Live(cluster)
-            looking = asyncio.create_task(live.run())
-            views = live.views()
-            await anext(views)
-            found = await anext(views)
-            looking.cancel()
-            return found
-
-        found = asyncio.run(view())
-    (orders,) = found["topics"]
+def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
+    with (
+        kafkalite.serve(shop, port=0) as server,
+        kafkalite.connect(f"kafka://{server.bootstrap}") as remote,
+        api_of(remote) as api,
+    ):
+        (orders,), stats = api("topics")["rows"], api("overview")["stats"]
+        assert [one["address"] for one in api("brokers")] == [server.bootstrap]
     assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.partition_stats()))
-    assert found["journal_bytes"] == shop.stats().journal_bytes
+    assert stats["journal_bytes"] == shop.stats().journal_bytes
+
+
+# Records
+
+
+def test_records_have_fields_hits_and_all_their_headers(api: Api) -> None:
+    result = api("search", topic="orders", selection={"text": "ZÜRICH", "columns": ["to.city", "nothing"]})
+    (found,) = result["records"]
+    assert [found["fields"][0]["text"], found["fields"][1], found["hit"]["part"]] == ['"Zürich"', None, "value"]
+    assert result["fields"] == ["item", "to", "to.city"]
+    position = {"topic": "orders", "partition": 0, "offset": 0}
+    assert [(name, value["text"]) for name, value in api("record", **position, selection={})["headers"]] == [
+        ("via", "shop"), ("via", None)
+    ]  # fmt: skip
+    assert api("content", **position, part="key") == b"alice"
+    assert api("content", **position, part="key", type="hex") == b"61 6c 69 63 65"
+
+
+def test_a_hit_at_the_end_of_a_large_value_is_shown(api: Api, shop: kafkalite.Store) -> None:
+    value = json.dumps([*range(140_000), "needle"], separators=(",", ":")).encode()
+    shop.topic("large").append(value)
+    (found,) = api("search", topic="large", selection={"text": "needle"})["records"]
+    assert found["hit"]["text"] == '…,139998,139999,"needle"]'
+    position = {"topic": "large", "partition": 0, "offset": 0}
+    shown = api("record", **position, selection={"text": "needle"})["value"]
+    assert (shown["truncated"], '"needle"' in shown["text"], len(shown["text"]) <= 50_000) == (True, True, True)
+    assert api("content", **position, part="value", type="auto") == value
+
+
+def test_following_finds_records_in_new_partitions(api: Api, shop: kafkalite.Store) -> None:
+    first = api("search", topic="orders", selection={"start": "oldest"}, follow=True)
+    orders = shop.topic("orders")
+    orders.alter(partitions=2)
+    orders.append(b"cake", partition=1)
+    second = api("search", topic="orders", selection={}, cursor=first["cursor"], follow=True)
+    assert (first["records"], [one["value"]["text"] for one in second["records"]]) == ([], ["cake"])
+
+
+def test_bytes_and_tombstones_are_appended(api: Api, shop: kafkalite.Store) -> None:
+    api("append", topic="orders", key=["hex", "00 ff"], value=["null", "ignored"], headers=[["a", "1"], ["a", ""]])
+    api("append", topic="orders", key=["null", ""], value=["json", " 1.10 "], headers=[])
+    assert [one[4:] for one in shop.topic("orders").tail(2)] == [
+        (b"\0\xff", None, (("a", b"1"), ("a", b""))), (None, b" 1.10 ", ())
+    ]  # fmt: skip
+
+
+def test_only_the_confirmed_dead_letters_are_resent_and_only_once(api: Api, shop: kafkalite.Store) -> None:
+    failed = shop.topic("failed")
+    for offset, error in enumerate(("Timeout", "bad input", "timeout")):
+        failed.append(b"%d" % offset, headers=letter_headers(("orders", 0), offset, "billing", 1, error))
+    listed = api("dead_letters", topic="failed", listing={"search": "timeout"})
+    failed.append(b"later", headers=letter_headers(("orders", 0), 3, "billing", 1, "timeout"))
+    arguments = {"topic": "failed", "topic_id": listed["topic_id"], "letters": [one[:2] for one in listed["matching"]]}
+    assert [api("resend", **arguments)["sent"] for _ in range(2)] == [2, 0]
+    assert [one.value for one in shop.topic("orders").read(start=2)] == [b"0", b"2"]
+    assert [one["offset"] for one in api("dead_letters", topic="failed")["rows"]] == [1, 3]
+
+
+# Offsets
+
+
+@pytest.mark.parametrize(
+    ("to", "value", "expected"),
+    [
+        ("earliest", "", [2, 0]), ("latest", "", [10, 10]), ("time", "1970-01-01T00:00:07", [7, 7]),
+        ("time", "2030-01-01", [10, 10]), ("offset", "1", [2, 1]), ("offset", "99", [10, 10]), ("shift", "-4", [2, 0]),
+        ("shift", "+3", [8, 3]),
+    ],
+)  # fmt: skip
+def test_a_reset_stays_within_the_log(api: Api, shop: kafkalite.Store, to: str, value: str, expected: object) -> None:
+    """As with `kafka-consumer-groups.sh --reset-offsets`, an offset out of range becomes the nearest valid one."""
+    topic = shop.topic("events", partitions=2)
+    for number in 0, 1:
+        topic.append_many([b""] * 10, partition=number, timestamps_ms=range(0, 10_000, 1000))
+    topic.delete_records({0: 2})
+    shop.alter_offsets("billing", {TopicPartition("events", 0): 5, TopicPartition("events", 1): 0})
+    changes = api("preview_reset", group="billing", to=to, value=value)
+    assert [one.committed for one in shop.groups("billing")[0].partitions] == [5, 0]
+    api("reset_offsets", group="billing", changes=changes)
+    assert [one.committed for one in shop.groups("billing")[0].partitions] == expected
+
+
+def test_a_preview_is_refused_once_the_group_has_moved(api: Api, shop: kafkalite.Store) -> None:
+    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    changes = api("preview_reset", group="billing", to="shift", value="1")
+    shop.alter_offsets("billing", {TopicPartition("orders", 0): 2})
+    assert "changed since the preview" in api.error("reset_offsets", group="billing", changes=changes)
+    assert shop.groups("billing")[0].partitions[0].committed == 2

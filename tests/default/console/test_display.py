@@ -5,7 +5,7 @@ import json
 import pytest
 
 import kafkalite
-from kafkalite.console.display import MAX_DECODED_BYTES, render
+from kafkalite.console.display import MAX_DECODED_BYTES, field_paths, field_texts, render
 
 DEEP = b"[" * 100_000
 
@@ -57,5 +57,21 @@ def test_a_huge_value_is_cut() -> None:
 
 
 def test_json_is_laid_out_without_changing_large_numbers() -> None:
-    found = render(b'{"id":12345678901234567890}', "auto", 100, pretty=True)
-    assert found["text"] == json.dumps({"id": 12345678901234567890}, indent=2)
+    found = render(b'{"id":12345678901234567890,"id":1.10,"e":1e999}', "auto", 100, pretty=True)
+    assert found["text"] == '{\n  "id": 12345678901234567890,\n  "id": 1.10,\n  "e": 1e999\n}'
+
+
+@pytest.mark.parametrize("text", ["ü😀", "\\u00fc", '"\n', "\ud800", "\u202e", "ü\0"])
+def test_escapes_are_replaced_only_by_equal_printable_text(text: str) -> None:
+    shown = render(json.dumps([text]).encode(), "auto", 100)["text"]
+    assert (json.loads(shown), shown.isprintable(), "😀" in shown) == ([text], True, "😀" in text)
+
+
+def test_fields_are_found_by_their_paths() -> None:
+    value = {"a": {"b": {"c": 1.5}}, "a.b": {"d": None}, "list": [{"x": 1}]}
+    for data in json.dumps(value).encode(), kafkalite.MSGPACK.serialize(value):
+        assert list(field_paths(data)) == ["a", "a.b", "a.b.c", "a.b", "a.b.d", "list"]
+        found = field_texts(data, ["a.b.c", "a.b.d", "list.x"])
+        assert [one and one["text"] for one in found] == ["1.5", "null", None]
+    for data in None, b"", b"[1]", b'{"a":', DEEP, b"\xff\x00":
+        assert (list(field_paths(data)), field_texts(data, ["a"])) == ([], [None])

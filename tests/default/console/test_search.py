@@ -1,100 +1,102 @@
-"""Searches: every record once, in order of time, from any place on, with filters."""
+"""Searches return every match once, in order of time. The reference is a plain read of the topic."""
 
+import json
+import random
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
-from kafkalite.console.messages import Filter, Raw, search, start
 
 import kafkalite
-from kafkalite.console import messages
+from kafkalite.console import search as searching
+from kafkalite.console.search import Cursor, Filter, Raw, RawRecord, search, start
 from tests.conftest import OpenStore
-
-RECORDS = 3000
 
 
 @pytest.fixture
-def orders(open_store: OpenStore, tmp_path: Path) -> Raw:
-    """3,000 records in three partitions in turn, one a second, with values from 0 on."""
-    topic = open_store(tmp_path / "shop.klite").topic("orders", partitions=3)
+def store(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
+    return open_store(tmp_path / "shop.klite")
+
+
+def pages(topic: Raw, cursor: Cursor, wanted: Filter, limit: int, *, backward: bool) -> Iterator[list[RawRecord]]:
+    remaining = None
+    while remaining != 0:
+        page = search(topic, cursor, wanted.matches, lambda one: {"record": one}, limit, backward=backward)
+        assert remaining in (None, page.searched + page.remaining)
+        assert page.searched or not page.remaining
+        assert len(page.records) <= limit
+        cursor, remaining = page.cursor, page.remaining
+        yield [row["record"] for row in page.records]
+
+
+def found(topic: Raw, position: str, wanted: Filter, at: str = "", limit: int = 10) -> list[RawRecord]:
+    cursor = start(topic, position, at)
+    return [one for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for one in page]
+
+
+@pytest.mark.parametrize("number", range(6))
+def test_uneven_partitions_are_merged_by_time(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    """The busiest partition changes over time, and compaction and trimming leave gaps. Odd cases run out of time."""
+    draw, topic = random.Random(number), store.topic("orders", partitions=7, cleanup_policy="compact,delete")
+    monkeypatch.setattr(searching, "SEARCH_SECONDS", -1 if number % 2 else 60)
+    time = 0
+    for _ in range(25):
+        times = range(time, time := time + draw.choice((1, 2, 5, 80)))
+        keys = [b"%d" % draw.randrange(draw.choice((3, 1000))) for _ in times]
+        topic.append_many([b"%d" % n for n in times], keys=keys, timestamps_ms=times, partition=draw.randrange(6))
+    store.compact()
+    topic.delete_records({0: topic.end_offsets()[0] // 2})
+    everything = sorted(topic.read(), key=lambda one: one.timestamp_ms)
+    for text, limit in ("", 40), ("77", 1), ("1", 15), ("no such text", 5):
+        expected = [one for one in everything if text.encode() in (one.value or b"") + b" " + (one.key or b"")]
+        assert found(topic, "oldest", Filter(text=text), limit=limit) == expected
+        assert found(topic, "newest", Filter(text=text), limit=limit) == expected[::-1]
+
+
+def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Store) -> None:
+    draw, topic = random.Random(1), store.topic("orders", partitions=3)
     for number in range(3):
-        mine = range(number, RECORDS, 3)
-        topic.append_many(
-            [b"Value %d" % n for n in mine], partition=number, timestamps_ms=[n * 1000 for n in mine],
-            keys=[b"alice" if n % 1000 == 0 else b"bob" for n in mine],
-        )  # fmt: skip
-    return topic
+        topic.append_many([b""] * 50, partition=number, timestamps_ms=[draw.randrange(9) for _ in range(50)])
+    for position, offsets in ("oldest", range(50)), ("newest", range(49, -1, -1)):
+        records = found(topic, position, Filter())
+        assert [[one.offset for one in records if one.partition == number] for number in range(3)] == [[*offsets]] * 3
 
 
-def found(topic: Raw, place: str, wanted: Filter, most: int) -> list[int]:
-    """The values of all pages of a search."""
-    return [value for page in pages(topic, place, wanted, most) for value in page]
+def test_a_search_starts_at_a_time_or_an_offset(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", partitions=2)
+    for number in 0, 1:
+        topic.append_many([b""] * 5, partition=number, timestamps_ms=range(number * 1000, 10_000, 2000))
+    assert [one.timestamp_ms for one in found(topic, "time", Filter(), "1970-01-01T00:00:07")] == [7000, 8000, 9000]
+    assert [one.timestamp_ms for one in found(topic, "offset", Filter(), "4")] == [8000, 9000]
+    cursor = start(topic, "offset", "2", 1)
+    topic.delete_records({1: 4})
+    assert [[one.offset for one in page] for page in pages(topic, cursor, Filter(), 9, backward=False)] == [[4]]
 
 
-def pages(topic: Raw, place: str, wanted: Filter, most: int) -> Iterator[list[int]]:
-    """The values of each page of a search, to its end."""
-    cursor, is_finished = start(topic, place, None), False
-    while not is_finished:
-        page = search(topic, cursor, wanted, most, backwards=place == "newest")
-        cursor, is_finished = page.cursor, page.is_finished
-        yield [int(row["value"]["text"].split()[1]) for row in page.records]
-
-
-def test_pages_have_every_record_once_in_order_of_time(orders: Raw) -> None:
-    forwards = list(pages(orders, "oldest", Filter(), 700))
-    assert [value for page in forwards for value in page] == list(range(RECORDS))
-    assert found(orders, "newest", Filter(), 700) == list(reversed(range(RECORDS)))
-    assert max(map(len, forwards)) == 700
-
-
-def test_filters_find_keys_and_parts_of_values(orders: Raw) -> None:
-    assert found(orders, "oldest", Filter(key="alice"), 10) == [0, 1000, 2000]
-    assert found(orders, "newest", Filter(text="vaLUE 299"), 2) == [*range(2999, 2989, -1), 299]
-    assert found(orders, "oldest", Filter(key="alic"), 10) == []
-
-
-def test_a_search_begins_at_a_time_or_an_offset(orders: Raw) -> None:
-    assert found(orders, "1970-01-01T00:49:57", Filter(), 10) == [2997, 2998, 2999]
-    assert found(orders, "999", Filter(), 10) == [2997, 2998, 2999]
-    assert start(orders, "5", 1) == {1: 5}
-    with pytest.raises(ValueError, match="no partition 3"):
-        start(orders, "newest", 3)
-
-
-def test_a_long_search_stops_and_goes_on(orders: Raw, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(messages, "SEARCH_SECONDS", -1)
-    cursor = start(orders, "oldest", None)
-    first = search(orders, cursor, Filter(text="no such text"), 10, backwards=False)
-    assert (first.is_finished, first.records) == (False, [])
-
-
-def test_records_that_were_removed_meanwhile_are_left_out(orders: Raw) -> None:
-    cursor = start(orders, "oldest", None)
-    orders.delete_records({0: 999, 1: 999, 2: 1000})
-    result = search(orders, cursor, Filter(), 10, backwards=False)
-    assert [row["offset"] for row in result.records] == [999, 999]
-
-
-def test_headers_are_searched(open_store: OpenStore, tmp_path: Path) -> None:
-    topic = open_store(tmp_path / "shop.klite").topic("orders")
-    topic.append(None, key=b"a", headers=[("source", b"Shop-7")])
-    topic.append(b"tea")
-    result = search(topic, start(topic, "newest", None), Filter(text="shop-7"), 10, backwards=True)
-    assert [row["value"]["text"] for row in result.records] == [None]
-
-
-def test_letters_of_all_languages_are_found_in_any_case(open_store: OpenStore, tmp_path: Path) -> None:
-    topic = open_store(tmp_path / "shop.klite").topic("fruit")
-    topic.append_many(["Äpfel".encode(), b"\xff", b"apfel"])
-    result = search(topic, start(topic, "newest", None), Filter(text="äPFEL"), 10, backwards=True)
-    assert [row["offset"] for row in result.records] == [0]
-
-
-def test_a_cluster_is_searched(open_store: OpenStore, tmp_path: Path) -> None:
-    shop = open_store(tmp_path / "shop.klite")
-    shop.topic("orders", partitions=2).append_many([b"tea", b"pot"], keys=[b"a", b"b"])
-    with kafkalite.serve(shop, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
-        topic = cluster.topic("orders", create=False)
-        result = search(topic, start(topic, "newest", None), Filter(), 10, backwards=True)
-        assert sorted(row["value"]["text"] for row in result.records) == ["pot", "tea"]
-        assert result.is_finished
+@pytest.mark.parametrize(
+    ("key", "value", "headers", "wanted", "hit"),
+    [
+        (None, b"Green TEA", [], {"text": "tea"}, ("value", "Green TEA")),
+        (b"alice", None, [], {"text": "LIC"}, ("key", "alice")),
+        (None, None, [("source", b"Shop-7")], {"text": "source: shop"}, ("header", "source: Shop-7")),
+        (None, "Äpfel".encode(), [], {"text": "äPFEL"}, ("value", "Äpfel")),
+        (None, json.dumps(["Zürich"]).encode(), [], {"text": "zürich"}, ("value", '["Zürich"]')),
+        (None, b'{"a":1}', [], {"text": '"a": 1'}, ("value", '{"a":1}')),
+        (None, b'{"a": 1}', [], {"text": '"a":1'}, ("value", '{"a": 1}')),
+        (None, kafkalite.MSGPACK.serialize({"n": 300}), [], {"text": "300"}, ("value", '{"n": 300}')),
+        ((2**63 - 1).to_bytes(8), b"", [], {"text": "775807"}, ("key", str(2**63 - 1))),
+        (None, b"\xff\xfetea", [], {"text": "tea"}, ("value", "��tea")),
+        (None, b"tea", [], {"text": "65 61", "type": "hex"}, ("value", "74 65 61")),
+        (None, b"a.c", [], {"text": "a.*"}, None),
+        (b"alice", b"tea", [], {"key": "alic", "text": "tea"}, None),
+    ],
+)
+def test_what_is_displayed_can_be_found(
+    key: bytes | None, value: bytes | None, headers: Any, wanted: dict[str, Any], hit: tuple[str, str] | None
+) -> None:
+    record: RawRecord = kafkalite.Record("orders", 0, 0, 0, key, value, tuple(headers))
+    shown = Filter(**wanted).hit(record) if Filter(**wanted).matches(record) else None
+    assert (shown and (shown["part"], shown["text"])) == hit

@@ -14,13 +14,12 @@ from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from starlette.testclient import TestClient
 
 import kafkalite
 from kafkalite.cli import cli
-from kafkalite.console.app import app
 from kafkalite.formats.protobuf.descriptors import Loaded
 from kafkalite.registry import Registry, protobuf
+from tests.default.console.kit import api_of
 from tests.kit.protobuf import PROTO3, compiled, message_class
 
 KEY, VALUE = (SerializationContext("orders", part) for part in (MessageField.KEY, MessageField.VALUE))
@@ -172,10 +171,8 @@ def test_the_console_decodes_and_searches_keys_and_values(
 ) -> None:
     key = serialized(client, shop, "shop.Key", KEY, id=3)
     store.topic("orders").append_many([serialized(client, shop, "shop.Order", size=n) for n in (0, 1)], keys=[key] * 2)
-    with TestClient(app(store, "shop", "secret", write=False), base_url="http://localhost") as browser:
-        browser.get("/?token=secret")
-        search = {"topic": "orders", "from": "oldest", "text": "large"}
-        (found,) = browser.get("/api/messages", params=search).json()["records"]
+    with api_of(store) as api:
+        (found,) = api("search", topic="orders", selection={"text": "large"})["records"]
     assert (found["offset"], found["key"]["text"], found["value"]["type"]) == (1, '{"id":3}', "json")
 
 

@@ -181,18 +181,16 @@ def test_a_time_beyond_the_year_9999_is_a_warning(store: kafkalite.Store, client
 
 
 def test_the_console_shows_them_as_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
-    testclient = pytest.importorskip("starlette.testclient")
-    from kafkalite.console.app import app
+    pytest.importorskip("starlette.testclient")
+    from tests.default.console.kit import api_of
 
     orders = store.topic("orders")
     orders.append(AvroSerializer(client, order(("item", "string")))({"item": "tea"}, VALUE))
     orders.append((7).to_bytes(8, "big"))
-    with testclient.TestClient(app(store, "shop", "secret", write=False), base_url="http://localhost") as browser:
-        browser.get("/?token=secret")
-        search = {"topic": "orders", "from": "oldest"}
-        shown = [record["value"] for record in browser.get("/api/messages", params=search).json()["records"]]
+    with api_of(store) as api:
+        shown = [record["value"] for record in api("search", topic="orders", selection={"start": "oldest"})["records"]]
         assert [(value["type"], value["text"]) for value in shown] == [("json", '{"item":"tea"}'), ("int", "7")]
         place = {"topic": "orders", "partition": 0, "offset": 0}
-        assert browser.get("/api/record", params=place).json()["value"]["text"] == '{\n  "item": "tea"\n}'
-        raw = browser.get("/api/record", params=place | {"type": "hex"}).json()["value"]["text"]
+        assert api("record", **place, selection={})["value"]["text"] == '{\n  "item": "tea"\n}'
+        raw = api("record", **place, selection={"type": "hex"})["value"]["text"]
         assert raw.startswith("00 00 00 00 01")

@@ -19,12 +19,12 @@ async def lines_of(store: kafkalite.Store, text: str, most: int = 10_000, *, wri
     """The first lines that a query prints."""
     found = []
     queries = query.Queries(str(store.path), write=write)
-    lines = queries.run(text)
+    lines = queries.run(text, is_confirmed=write)
     async for line in lines:
         found.append(json.loads(line))
         if len(found) == most:
             break
-    await lines.aclose()  # type: ignore[attr-defined]
+    await lines.aclose()
     return found
 
 
@@ -42,15 +42,19 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
             ),
             lines_of(store, "SELECT n FROM orders"),
             lines_of(store, "SELECT nothing FROM orders"),
-            lines_of(store, "SELECT n FROM orders EMIT CHANGES", most=3),
+            lines_of(store, "SELECT n FROM orders EMIT CHANGES", most=4),
             lines_of(store, "INSERT INTO copy SELECT * FROM orders EMIT CHANGES"),
         )
 
     one, cut, wrong, endless, refused = asyncio.run(run())
-    assert one[1:] == [[7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'], {"is_truncated": False}]
-    assert (len(cut), cut[-1]) == (1002, {"is_truncated": True})
+    assert one[1:] == [
+        {"kinds": ["number", None, "number", "number", "label"]},
+        [7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'],
+        {"is_truncated": False, "warnings": []},
+    ]
+    assert (sum(isinstance(line, list) for line in cut), cut[-1]["is_truncated"]) == (1000, True)
     assert "nothing" in wrong[0]["error"]
-    assert endless == [{"is_endless": True, "columns": ["n"]}, [0], [1]]
+    assert endless == [{"is_endless": True, "columns": ["n"]}, {"kinds": ["number"]}, [0], [1]]
     assert "read-only" in refused[0]["error"]
     assert store.topics() == ["orders"]
     asyncio.run(lines_of(store, "INSERT INTO copy SELECT * FROM orders EMIT CHANGES", most=2, write=True))
@@ -63,6 +67,16 @@ def test_create_and_drop_need_write(open_store: OpenStore, tmp_path: Path) -> No
     store.sql("CREATE STREAM kept AS SELECT * FROM orders EMIT CHANGES")
     for text in "CREATE STREAM copy AS SELECT * FROM orders EMIT CHANGES", "DROP STREAM kept":
         assert asyncio.run(lines_of(store, text)) == [{"error": query.READ_ONLY}]
+
+    async def unconfirmed() -> list[Any]:
+        return [json.loads(line) async for line in query.Queries(str(store.path), write=True).run("DROP STREAM kept")]
+
+    async def confirmed_without_write() -> list[Any]:
+        lines = query.Queries(str(store.path), write=False).run("DROP STREAM kept", is_confirmed=True)
+        return [json.loads(line) async for line in lines]
+
+    assert asyncio.run(unconfirmed()) == [{"needs_confirmation": True}]
+    assert asyncio.run(confirmed_without_write()) == [{"error": query.READ_ONLY}]
     assert len(list(store.sql("SHOW QUERIES"))) == 1
 
 
@@ -109,7 +123,7 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
         return found
 
     one, other = asyncio.run(run())
-    assert one == other == ['{"is_endless": false, "columns": ["n"]}', "[1]", '{"is_truncated": false}']
+    assert (one, one[2], len(one)) == (other, "[1]", 4)
 
 
 def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: OpenStore, tmp_path: Path) -> None:
