@@ -118,7 +118,7 @@ def searchable_text(data: bytes | None, kind: str) -> str:
     """Return the text that a search looks at: what is displayed, or for unknown binary data the text within it."""
     if not data:
         return ""
-    if kind in ("int", "msgpack", "hex") or (kind == "auto" and not 32 <= data[0] < 128):
+    if kind in ("int", "msgpack", "hex") or (kind == "auto" and (len(data) == LONG_BYTES or not data[:1].isascii())):
         shown = full_text(data, kind)
         if shown["type"] != "hex" or kind == "hex":
             return str(shown["text"])

@@ -73,6 +73,11 @@ class Live:
             self._changed.wait_for(lambda: self._completed >= requested, WAIT_SECONDS)
             return self._snapshot
 
+    def is_behind(self) -> bool:
+        """Return whether the latest sample lacks a write of the console, or is old because sampling is slow."""
+        age = self.status()["age"] or 0
+        return self._error is None and (self._completed < self._requested or age > 2 * INTERVAL_SECONDS)
+
     def status(self) -> Row:
         """Return the age in seconds of the latest sample, and the error of the last attempt."""
         snapshot = self._snapshot

@@ -25,9 +25,14 @@ class Topics:
         self._live = live
 
     def topics(self, listing: Listing = FIRST_PAGE, *, internal: bool = False) -> Row:
-        """List the topics. By convention, internal ones start with an underscore."""
+        """List the topics. By convention, internal ones start with an underscore.
+
+        Listing names is much faster than a sample, so they are current even on a large store.
+        """
         snapshot = self._live.snapshot()
-        rows = [{"topic": name} for name in self._store.topics()] if snapshot is None else snapshot.topics.values()
+        sampled = {} if snapshot is None else snapshot.topics
+        names = self._store.topics() if snapshot is None or self._live.is_behind() else sampled
+        rows = [sampled.get(name) or {"topic": name} for name in names]
         shown = [one for one in rows if internal or not one["topic"].startswith("_")]
         more = {"status": self._live.status(), "totals": snapshot and snapshot.totals, "hidden": len(rows) - len(shown)}
         return listing.page_of(shown, "topic") | more

@@ -51,7 +51,7 @@ function describeBrokers(brokers, { is_remote: isRemote }) {
 
 function describeBackup({ backup_lag_seconds: seconds, backup_lag_bytes: bytes }) {
   if (seconds === null) return note("There is no continuous backup. Start one with ", code("kafkalite backup --follow"), " or ", code("kafkalite serve --backup"), ".");
-  const state = seconds > LATE_BACKUP_SECONDS ? badge("behind", "bad") : badge(seconds ? "uploading" : "up to date");
+  const state = seconds > LATE_BACKUP_SECONDS ? badge("behind", "bad") : badge(seconds ? "pending" : "up to date");
   return tiles({ "State": state, "Lag": seconds ? duration(seconds * 1000) : "none", "Not uploaded": size(bytes) }, "facts");
 }
 

@@ -13,6 +13,17 @@ let last = ""; // the query, kept while other screens are shown
 
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
 
+// Each query runs in a new process. One that has been started in advance responds at once.
+const prepare = () => request("prepare_sql").catch(showError);
+
+async function* execute(args, signal) {
+  try {
+    yield* stream("sql", args, signal);
+  } finally {
+    prepare();
+  }
+}
+
 export function show(container, route) {
   // A query in the URL is never run by itself, since a link may come from anyone.
   const editor = h("textarea", { rows: 5, spellcheck: false, ariaLabel: "Query", value: route.get("query", last), oninput: () => { last = editor.value; }, onkeydown: (event) => {
@@ -33,7 +44,7 @@ export function show(container, route) {
   });
   container.append(heading("SQL"), h("div", { className: "workspace" }, tables, h("div", {},
     panel(null, examples, h("form", { className: "stack", onsubmit: submit }, editor, h("div", { className: "buttons" }, start, stop, status), problem)), plot.element, rowsPanel)));
-  request("prepare_sql").catch(showError); // the first query then starts at once
+  prepare();
 
   let controller = new AbortController();
   let result = null;
@@ -59,7 +70,7 @@ export function show(container, route) {
     status.textContent = "Running …";
     fill(rowsPanel);
     try {
-      for await (const lines of stream("sql", { query, is_confirmed: isConfirmed }, signal)) {
+      for await (const lines of execute({ query, is_confirmed: isConfirmed }, signal)) {
         if (signal.aborted) return;
         for (const line of lines) {
           if (line.error) throw new Error(line.error);
@@ -164,7 +175,7 @@ function tableList(route, editor, onChoose) {
     fill(body, note("Reading the columns …"));
     const columns = [];
     try {
-      for await (const lines of stream("sql", { query: `DESCRIBE ${quoted(name)}` }, route.signal)) {
+      for await (const lines of execute({ query: `DESCRIBE ${quoted(name)}` }, route.signal)) {
         for (const line of lines) {
           if (line.error) throw new Error(line.error);
           if (Array.isArray(line)) columns.push(line);

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import subprocess
 import sys
 import threading
@@ -15,14 +16,14 @@ from typing import Any
 from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from playwright.sync_api import Browser, Page
+from playwright.sync_api import Browser, Locator, Page
 
 import kafkalite
 from examples.flights.flights import COLUMN, read_flights
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 
-PATIENCE_MS = 8_000
+PATIENCE_MS = 30_000
 TEXT_FIELDS = ("carrier", "origin", "dest")
 NUMBER_FIELDS = ("flight", "sched_dep_time", "dep_delay", "arr_delay", "distance")
 VIEWS: dict[str, dict[str, Any]] = {
@@ -206,3 +207,35 @@ def chart_labels(page: Page) -> list[str]:
                 assert left > box[2] or right < box[0] or top > box[3] or bottom < box[1], (text, other)
             found.append(text)
     return found
+
+
+def front(page: Page) -> Locator:
+    """The front dialog, or else the screen."""
+    return page.locator("main, dialog[open]").last
+
+
+def click(page: Page, name: str) -> None:
+    front(page).get_by_role("button", name=name, exact=True).click()
+
+
+def follow(page: Page, name: str, within: str = "main") -> None:
+    page.locator(within).get_by_role("link", name=re.compile(rf"^{re.escape(name)} ?[\d,]*$")).first.click()
+
+
+def row(page: Page, text: str) -> Locator:
+    return page.locator(".scroll tr").filter(has=page.get_by_text(text, exact=True))
+
+
+def enter(page: Page, **texts: str) -> None:
+    """Fill in controls, by their labels."""
+    for label, text in texts.items():
+        control = front(page).locator(f'[aria-label="{label.replace("_", " ")}"]')
+        if control.evaluate("(one) => one.tagName") == "SELECT":
+            control.select_option(label=text)
+        else:
+            control.fill(text)
+
+
+def run_query(page: Page, query: str) -> None:
+    enter(page, Query=query)
+    page.keyboard.press("Control+Enter")

@@ -21,9 +21,22 @@ from tests.kit.apache_kafka import apache_kafka
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
-from playwright.sync_api import Browser, Locator, Page, expect
+from playwright.sync_api import Browser, Page, expect
 
-from tests.system.console.kit import chart_labels, console, departing, fill, flights, page_of, values
+from tests.system.console.kit import (
+    chart_labels,
+    click,
+    console,
+    departing,
+    enter,
+    fill,
+    flights,
+    follow,
+    page_of,
+    row,
+    run_query,
+    values,
+)
 
 pytestmark = pytest.mark.full
 
@@ -85,38 +98,6 @@ def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pyt
         stack.enter_context(departing(store))
         yield Site(browser, stack.enter_context(console(target, "--write")), store, backend, view, directory)
         assert backend == "kafka" or store.check().ok
-
-
-def front(page: Page) -> Locator:
-    """The front dialog, or else the screen."""
-    return page.locator("main, dialog[open]").last
-
-
-def click(page: Page, name: str) -> None:
-    front(page).get_by_role("button", name=name, exact=True).click()
-
-
-def follow(page: Page, name: str, within: str = "main") -> None:
-    page.locator(within).get_by_role("link", name=re.compile(rf"^{re.escape(name)} ?[\d,]*$")).first.click()
-
-
-def row(page: Page, text: str) -> Locator:
-    return page.locator(".scroll tr").filter(has=page.get_by_text(text, exact=True))
-
-
-def enter(page: Page, **texts: str) -> None:
-    """Fill in controls, by their labels."""
-    for label, text in texts.items():
-        control = front(page).locator(f'[aria-label="{label.replace("_", " ")}"]')
-        if control.evaluate("(one) => one.tagName") == "SELECT":
-            control.select_option(label=text)
-        else:
-            control.fill(text)
-
-
-def run_query(page: Page, query: str) -> None:
-    enter(page, Query=query)
-    page.keyboard.press("Control+Enter")
 
 
 def clipboard(page: Page, label: str) -> str:
