@@ -78,6 +78,7 @@ class Uploader:
         self._process = disk.process_id()
         self._error: Exception | None = None
         self._failures = 0
+        self._is_complete = False
 
     def sync(self) -> None:
         """Upload everything that was committed before this call, and return when it can be restored.
@@ -124,11 +125,14 @@ class Uploader:
         """The error that has stopped the uploader for good, such as a `BackupConflictError`; otherwise None."""
         return self._error
 
-    def close(self, timeout: float | None = 10.0) -> None:
+    def close(self, timeout: float | None = 10.0) -> bool:
         """Upload the last commits, and stop the background thread. If that fails, it is logged.
 
         Args:
             timeout: Seconds to wait for the upload. `None` waits forever.
+
+        Returns:
+            Whether the last commits were uploaded.
 
         Raises:
             BackupConflictError: The uploader had stopped, because another one writes to the URL.
@@ -136,7 +140,7 @@ class Uploader:
         """
         clock.check_timeout(timeout)
         if self._thread is None or self._stopping.is_set() or self._process != disk.process_id():
-            return
+            return self._is_complete
         self._closing = Deadline(timeout)
         self._stopping.set()
         self._thread.join(timeout)
@@ -144,6 +148,7 @@ class Uploader:
             log().warning("the backup %s lacks the last commits: the next uploader continues it", self._bucket.url)
         if self._error is not None:
             raise self._error
+        return self._is_complete
 
     def release(self) -> None:
         """End this backup: the store no longer keeps segments for it, or reports its lag. The bucket is unchanged.
@@ -215,6 +220,7 @@ class Uploader:
                 self._failures = 0
             if is_done:
                 last_rounds -= is_last
+                self._is_complete = not last_rounds
                 self._stopping.wait(pause.left())
 
     def _report(self, error: Exception) -> None:

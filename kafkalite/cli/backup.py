@@ -84,6 +84,8 @@ def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
             note(f"{store} is backed up continuously; press Ctrl-C to stop")
             while uploader.error is None:
                 sleep(signals.WAIT_SECONDS)
+        if not uploader.close():
+            raise CommandFailedError(f"the backup lacks the last commits of {store}: run this command again")
 
 
 def _checked(target: str) -> int:

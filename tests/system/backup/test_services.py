@@ -52,6 +52,20 @@ def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
     assert restored(url, tmp_path / "new.klite") == [b"last"]
 
 
+@pytest.mark.needs("signals")
+def test_a_failed_last_upload_is_an_error(tmp_path: Path) -> None:
+    bucket, path = tmp_path / "bucket", tmp_path / "shop.klite"
+    options = bucket.as_uri(), "--follow", "--interval", "1h"
+    with kafkalite.connect(path) as store, command("backup", path, *options) as child:
+        until(lambda: store.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
+        bucket.rename(tmp_path / "moved")
+        bucket.write_text("not a directory")
+        store.topic("orders").append(b"last")
+        child.signal(signal.SIGTERM)
+        assert child.wait() == 1
+        assert "lacks the last commits" in " ".join("".join(child.complaints).split())
+
+
 def test_the_loser_of_a_race_exits_with_an_error(tmp_path: Path) -> None:
     url, path = (tmp_path / "bucket").as_uri(), tmp_path / "shop.klite"
     with kafkalite.connect(path) as store, command("backup", path, url, "--follow", "--interval", "20ms") as child:
