@@ -63,8 +63,8 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
         groups.groups, groups.group, groups.members, groups.offsets, groups.preview_reset,
     ]  # fmt: skip
     writes: list[Operation] = [
-        topics.create_topic, topics.alter_topic, topics.delete_topic, topics.clean, records.append, records.resend,
-        groups.reset_offsets, groups.delete_group, persistent.drop_query,
+        topics.create_topic, topics.alter_topic, topics.add_partitions, topics.delete_topic, topics.clean,
+        records.append, records.resend, groups.reset_offsets, groups.delete_group, persistent.drop_query,
     ]  # fmt: skip
     routes = [
         Route("/", lambda _: FileResponse(STATIC / "index.html")),

@@ -5,10 +5,13 @@ change numbers such as 1.10 and drop repeated names.
 """
 
 import codecs
+import contextlib
 import json
 import re
 import sys
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import accumulate
 from typing import Any, Final, Literal
 
 import msgspec
@@ -27,10 +30,14 @@ MAX_CHARACTER_BYTES: Final = 4
 MAX_PREVIEW_CHARACTERS: Final = 300
 """The limit for a key, a value or a field in a list."""
 MAX_FIELD_DEPTH: Final = 4
+MAX_INDENTED_BYTES: Final = 32 << 20
 
 Kind = Literal["auto", "text", "json", "int", "msgpack", "hex"]
 
 _ESCAPES: Final = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
+_DECODING_ERRORS: Final = (kafkalite.DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError)
+_BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -47,7 +54,7 @@ def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool =
         text = _decoded(data, plain, actual, pretty=pretty and len(data) <= MAX_DECODED_BYTES)
         if kind == "json" and len(data) <= MAX_VALIDATED_BYTES:
             msgspec.json.decode(data, type=msgspec.Raw)
-    except (kafkalite.DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError) as error:
+    except _DECODING_ERRORS as error:
         message = "" if kind == "auto" else f"not {actual}: {error}"
         actual = "hex" if plain is None else "text"
         text = plain or ""
@@ -75,10 +82,9 @@ def _detect_type(data: bytes, plain: str | None) -> str:
     if len(data) == LONG_BYTES:
         return "int"
     try:
-        is_msgpack = len(data) <= MAX_DECODED_BYTES and isinstance(kafkalite.MSGPACK.deserialize(data), dict | list)
-    except kafkalite.DeserializationError:
-        is_msgpack = False
-    return "msgpack" if is_msgpack else "hex"
+        return "msgpack" if _from_msgpack(data)[0] in "{[" else "hex"
+    except _DECODING_ERRORS:
+        return "hex"
 
 
 def _decoded(data: bytes, plain: str | None, kind: str, *, pretty: bool) -> str:
@@ -88,15 +94,28 @@ def _decoded(data: bytes, plain: str | None, kind: str, *, pretty: bool) -> str:
             raise ValueError(f"it has {len(data)} bytes instead of {LONG_BYTES}")
         return str(int.from_bytes(data, "big", signed=True))
     if kind == "msgpack":
-        if len(data) > MAX_DECODED_BYTES:
-            raise ValueError(f"it has {len(data)} bytes, which is too large to decode here")
-        value = kafkalite.MSGPACK.deserialize(data)
-        return json.dumps(value, ensure_ascii=False, default=str, indent=2 if pretty else None)
+        text = _from_msgpack(data)
+        with contextlib.suppress(msgspec.DecodeError):  # NaN is not JSON
+            text = _indented(text.encode()) if pretty else text
+        return text
     if kind == "json" and pretty:
-        return _unescaped(msgspec.json.format(data, indent=2).decode())
+        return _unescaped(_indented(data))
     if plain is None and kind != "hex":
         raise ValueError("it is not UTF-8 text")
     return _unescaped(plain or "") if kind == "json" else plain or ""
+
+
+@lru_cache(maxsize=2)  # a record is detected, searched and rendered in turn
+def _from_msgpack(data: bytes) -> str:
+    if len(data) > MAX_DECODED_BYTES:
+        raise ValueError(f"it has {len(data)} bytes, which is too large to decode here")
+    return json.dumps(kafkalite.MSGPACK.deserialize(data), ensure_ascii=False, default=str)
+
+
+def _indented(data: bytes) -> str:
+    """Indent JSON, unless it is so deep and so long that the spaces would need too much memory."""
+    depth = max(accumulate(memoryview(data.translate(_BRACKET_STEPS, _NOT_BRACKETS)).cast("b")), default=0)
+    return msgspec.json.format(data, indent=2 if depth * len(data) <= MAX_INDENTED_BYTES else 0).decode()
 
 
 def _unescaped(text: str) -> str:
@@ -129,7 +148,7 @@ def searchable_text(data: bytes | None, kind: str) -> str:
 def field_paths(data: bytes | None, depth: int = MAX_FIELD_DEPTH) -> Iterator[str]:
     """Yield the names of the fields of a JSON or MessagePack object. Those of nested objects are joined by dots."""
     for name, value in _fields(data).items():
-        if len(name) <= MAX_PREVIEW_CHARACTERS:
+        if 0 < len(name) <= MAX_PREVIEW_CHARACTERS:
             yield name
             if depth > 1:
                 yield from (f"{name}.{path}" for path in field_paths(bytes(value), depth - 1))

@@ -24,6 +24,7 @@ class OffsetChange(msgspec.Struct):
     """A row of the preview."""
 
     topic: str
+    topic_id: str
     partition: int
     committed: int | None
     offset: int
@@ -90,7 +91,8 @@ class Groups:
             raise ValueError(f"group {group!r} reads no partition{where}: choose one that its page lists")
         rows = []
         for name, partitions in by_topic.items():
-            at_time = open_topic(self._store, name).offsets_for_time(parse_time(value)) if to == "time" else {}
+            handle = open_topic(self._store, name)
+            at_time = handle.offsets_for_time(parse_time(value)) if to == "time" else {}
             for one in partitions:
                 current = one.start if one.committed is None else one.committed
                 if to in ("offset", "shift"):
@@ -98,12 +100,16 @@ class Groups:
                 else:
                     wanted = at_time[one.partition] if to == "time" else one.start if to == "earliest" else one.end
                 offset = max(one.start, min(wanted, one.end))
-                change = {"topic": name, "partition": one.partition, "committed": one.committed, "offset": offset}
+                change = msgspec.structs.asdict(
+                    OffsetChange(name, handle.topic_id, one.partition, one.committed, offset)
+                )
                 rows.append(change | {"shift": offset - max(current, one.start), "lag": one.end - offset})
         return rows
 
     def reset_offsets(self, group: str, changes: list[OffsetChange]) -> None:
         """Apply a preview, unless the group has committed other offsets since."""
+        for name, topic_id in {(one.topic, one.topic_id) for one in changes}:
+            open_topic(self._store, name, topic_id)
         (info,) = self._store.groups(group)
         committed = {(one.topic, one.partition): one.committed for one in info.partitions}
         if not info.members and any(committed.get((one.topic, one.partition)) != one.committed for one in changes):
@@ -111,8 +117,10 @@ class Groups:
         offsets = {kafkalite.TopicPartition(one.topic, one.partition): one.offset for one in changes}
         self._store.alter_offsets(group, offsets)
 
-    def delete_group(self, group: str) -> None:
-        """Delete a group that has no members."""
+    def delete_group(self, group: str, topics: list[str]) -> None:
+        """Delete a group that has no members, if it still reads the topics that the user saw."""
+        if self.group(group)["topics"] != topics:
+            raise ValueError(f"group {group!r} now reads other topics: cancel, and check it before you delete it")
         self._store.delete_group(group)
 
 

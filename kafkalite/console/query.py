@@ -34,6 +34,7 @@ from kafkalite.formats.tables.declared import TOPIC
 MAX_ROWS: Final = 1000
 MAX_CHARACTERS: Final = 1000
 """The limit for one value."""
+MAX_ERROR_CHARACTERS: Final = 5000
 TIMEOUT_SECONDS: Final = 60.0
 EXIT_SECONDS: Final = 0.5
 """How long a process may take to exit before it is killed."""
@@ -54,16 +55,21 @@ class PersistentQueries:
 
     def queries(self, listing: Listing = FIRST_PAGE) -> Row:
         """List the persistent queries with their lag, counts and errors."""
+        return listing.page_of(self._all(), "name")
+
+    def drop_query(self, name: str, sql: str) -> None:
+        """Drop a persistent query, if it still has the text that the user saw. Its target topic remains."""
+        if any(one["name"] == name and one["sql"] != sql for one in self._all()):
+            raise ValueError(f"query {name!r} was replaced in the meantime: cancel, and check it before you drop it")
+        self._store.sql('DROP QUERY "{}"'.format(name.replace('"', '""')))
+
+    def _all(self) -> list[Row]:
         try:
             self._store.topic(TOPIC, create=False)
         except kafkalite.UnknownTopicError:  # which needs no DuckDB
-            return listing.page_of([])
+            return []
         result = self._store.sql("SHOW QUERIES")
-        return listing.page_of([dict(zip(result.columns, row, strict=True)) for row in result], "name")
-
-    def drop_query(self, name: str) -> None:
-        """Drop a persistent query. Its target topic remains."""
-        self._store.sql('DROP QUERY "{}"'.format(name.replace('"', '""')))
+        return [dict(zip(result.columns, row, strict=True)) for row in result]
 
 
 class Queries:
@@ -155,7 +161,7 @@ def main(store: str, write: str = "") -> None:
         if isinstance(error, kafkalite.StorePermissionError) and "read_only=True" in str(error):
             _print({"needs_confirmation": True} if write else {"error": READ_ONLY})
         else:
-            _print({"error": str(error)})
+            _print({"error": _shortened(str(error), MAX_ERROR_CHARACTERS)})
     except KeyboardInterrupt:
         pass
 
@@ -176,12 +182,12 @@ def _interrupt_at_eof(fd: int) -> None:
 def _print_rows(result: kafkalite.QueryResult) -> None:
     names = result.columns
     kinds: list[str | None] = [None] * len(names)
-    _print({"is_endless": result.is_endless, "columns": names})
+    _print({"is_endless": result.is_endless, "columns": list(map(_cell, names))})
     is_truncated = False
     for count, row in enumerate(result):
         if row.columns != names:  # they were not known before this record
             names, kinds = row.columns, [None] * len(row.columns)
-            _print({"is_endless": result.is_endless, "columns": names})
+            _print({"is_endless": result.is_endless, "columns": list(map(_cell, names))})
         if is_truncated := count == MAX_ROWS and not result.is_endless:
             break
         if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, row, strict=True)]):
@@ -212,8 +218,11 @@ def _cell(value: Any) -> Any:
         isinstance(value, float) and math.isfinite(value)
     ):
         return value
-    text = as_text(value)
-    return text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…"
+    return _shortened(as_text(value), MAX_CHARACTERS)
+
+
+def _shortened(text: str, limit: int) -> str:
+    return text if len(text) <= limit else text[:limit] + "…"
 
 
 if __name__ == "__main__":

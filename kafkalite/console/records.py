@@ -18,6 +18,8 @@ MAX_RECORDS: Final = 100
 """The maximum number of records in one response."""
 MAX_CHARACTERS: Final = 50_000
 """The limit for a key or value in the detail view. It can be copied or downloaded in full."""
+MAX_NON_ASCII_CHARACTERS: Final = 12_000
+"""The limit for other scripts, in which a browser's layout can take quadratic time, and for all headers together."""
 MAX_HEADERS: Final = 200
 MAX_COLUMNS: Final = 50
 MAX_FIELDS: Final = 200
@@ -81,15 +83,17 @@ class Records:
         """Return one record with its headers. Of a long key or value, return the part around the search hit."""
         record, wanted = self._read(topic, partition, offset), self._filter(selection)
         key, value = wanted.decode(topic, record.key, record.value)
-        headers = [
-            (name[:MAX_PREVIEW_CHARACTERS], render(data, "auto", MAX_CHARACTERS // 10))
-            for name, data in record.headers[:MAX_HEADERS]
-        ]
+        headers, room = [], MAX_NON_ASCII_CHARACTERS
+        for name, data in record.headers[:MAX_HEADERS]:
+            shown = render(data, "auto", max(room, MAX_PREVIEW_CHARACTERS))
+            headers.append((name[:MAX_PREVIEW_CHARACTERS], shown))
+            room -= len(shown["text"] or "")
         return {
             "time": record.timestamp_ms,
             "key": _excerpt(key, "auto", wanted),
             "value": _excerpt(value, wanted.type, wanted),
             "schema_id": int.from_bytes((record.value or b"")[1:5]) if value != record.value else None,
+            "hit": wanted.hit(record),
             "headers": headers,
             "header_count": len(record.headers),
             "size": len(record.value or b""),
@@ -135,9 +139,9 @@ class Records:
         for letter in islice(kafkalite.dead_letters(self._store, topic), MAX_LETTERS + 1):
             record = letter.record
             row = _row(record, *decoder.decode(letter.source_topic or topic, record.key, record.value), "auto")
-            row |= {"source": letter.source_topic, "group": letter.group_id, "attempts": letter.delivery_count}
-            error = letter.error and letter.error[:MAX_PREVIEW_CHARACTERS]
-            rows.append(row | {"error": error, "key_text": row["key"]["text"]})
+            texts = {"source": letter.source_topic, "group": letter.group_id, "error": letter.error}
+            row |= {name: text and text[:MAX_PREVIEW_CHARACTERS] for name, text in texts.items()}
+            rows.append(row | {"attempts": letter.delivery_count, "key_text": row["key"]["text"]})
         matching = listing.matching(rows[:MAX_LETTERS], "error", "source", "group", "key_text")
         return listing.page_of(matching) | {
             "matching": [(one["partition"], one["offset"], one["source"]) for one in matching],
@@ -168,11 +172,16 @@ def _row(record: RawRecord, key: bytes | None, value: bytes | None, kind: str) -
 def _excerpt(data: bytes | None, kind: str, wanted: Filter) -> Row:
     shown = full_text(data, kind, pretty=True)
     text = shown["text"]
-    if text is None or len(text) <= MAX_CHARACTERS:
+    if text is None:
         return shown
-    start = max(0, (wanted.position_in(text) or 0) - MAX_CHARACTERS // 2)
-    start = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS) + 1 or start if start else 0
-    return shown | {"text": text[start : start + MAX_CHARACTERS], "truncated": True, "start": start}
+    position = wanted.position_in(text) or 0
+    is_ascii = text[max(0, position - MAX_CHARACTERS) : position + MAX_CHARACTERS].isascii()
+    limit = MAX_CHARACTERS if is_ascii else MAX_NON_ASCII_CHARACTERS
+    if len(text) <= limit:
+        return shown
+    if start := max(0, position - limit // 2):
+        start = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS) + 1 or start
+    return shown | {"text": text[start : start + limit], "truncated": True, "start": start}
 
 
 def _encode(part: str, encoding: Encoding, text: str) -> bytes | None:

@@ -89,9 +89,19 @@ class Topics:
         else:
             raise ValueError(f"topic {topic!r} already exists: choose another name")
 
-    def alter_topic(self, topic: str, topic_id: str, settings: dict[str, str], partitions: int | None = None) -> None:
-        """Change settings, or add partitions."""
-        open_topic(self._store, topic, topic_id).alter(partitions=partitions, config=settings)
+    def alter_topic(self, topic: str, topic_id: str, setting: str, before: str, value: str) -> None:
+        """Change a setting from the value that the user saw. Whether the page asks first depends on both values."""
+        handle = open_topic(self._store, topic, topic_id)
+        current = next((one.value for one in handle.describe_settings() if one.name == setting), before)
+        if current != before:
+            raise ValueError(f"{setting} was changed to {current} in the meantime: cancel, and edit it again")
+        if not value.isascii():  # Python would accept the digits of other scripts, which the page cannot compare
+            raise ValueError(f"{setting}={value!r} is not valid: use ASCII characters")
+        handle.alter(config={setting: value})
+
+    def add_partitions(self, topic: str, topic_id: str, partitions: int) -> None:
+        """Increase the number of partitions."""
+        open_topic(self._store, topic, topic_id).alter(partitions=partitions)
 
     def delete_topic(self, topic: str, topic_id: str) -> None:
         """Delete a topic."""

@@ -72,7 +72,7 @@ export class Chart {
   // `xs` are ascending numbers, or seconds since 1970 if `isTime`. `series` is a list of [name, values]. `x` and `y` name
   // the axes. The same plot is updated in place as long as the names and options stay the same.
   draw(xs, series, { x, y, isTime = true, isBytes = false, isScatter = false }) {
-    const isInteger = (values) => values.every((value) => value === null || value === undefined || Number.isInteger(value));
+    const isInteger = (values) => values.every((value) => Number.isSafeInteger(value ?? 0));
     this.data = [xs, ...series.map(([, values]) => values)];
     this.options = { names: series.map(([name]) => name), x, y, isTime, isBytes, isScatter, hasIntegerX: isInteger(xs), hasIntegerY: this.data.slice(1).every(isInteger) };
     const shape = JSON.stringify(this.options);

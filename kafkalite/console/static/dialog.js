@@ -13,6 +13,7 @@ export function notify(text) {
 
 // Opens a modal dialog, which removes itself when it is closed.
 export function openDialog(title, className, ...children) {
+  for (const other of document.querySelectorAll("dialog")) if (other.ariaLabel === title) other.close(); // a double click
   const close = h("button", { type: "button", ariaLabel: "Close", className: "quiet", onclick: () => dialog.close() }, "✕");
   const dialog = h("dialog", { ariaLabel: title, className }, h("div", { className: "title" }, h("h2", {}, title), close), children);
   dialog.addEventListener("close", () => dialog.remove());

@@ -67,7 +67,7 @@ export function select(options, { value, ...properties } = {}) {
 export const heading = (title, parent, ...more) => h("div", { className: "heading" },
   h("h1", {}, parent && [h("a", { href: parent[1] }, parent[0]), h("span", { className: "slash" }, "/")], title), more);
 
-export const href = (path, params = {}) => `#${path.map(encodeURIComponent).join("/")}${Object.keys(params).length ? `?${new URLSearchParams(params)}` : ""}`;
+export const href = (path, params = {}) => `#${path.map((part) => encodeURIComponent(part.toWellFormed())).join("/")}${Object.keys(params).length ? `?${new URLSearchParams(params)}` : ""}`;
 export const link = (screen, name, ...rest) => h("a", { href: href([screen, name, ...rest]) }, name);
 
 // A table. Each column is [title, value of a row, class of its cells]; a value is a string or an element.

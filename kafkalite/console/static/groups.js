@@ -40,7 +40,7 @@ export function groupList(route, topic, onLoad) {
       [topic ? "Lag in this topic" : "Lag", (one) => count(one.lag), "number", "lag"],
       !topic && ["Offsets/s", (one) => rate(Math.max(0, one.records_per_s)), "number wide", "records_per_s"],
     ],
-    onOpen: (one) => { location.hash = href(["groups", one.group]); },
+    onOpen: (one) => route.go(["groups", one.group]),
     nothing: ({ status }) => (status.age === null ? "" : topic ? "No group reads this topic." : "There are no groups yet."),
     onLoad,
   });
@@ -77,7 +77,7 @@ function showGroup(container, route, group) {
   container.append(heading(group, ["Groups", "#groups"], actions), summary, lag.element, panel("Offsets", offsets), panel("Members", members));
   route.poll("group", () => ({ group }), (info) => {
     patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: count(info.lag), Assignor: info.assignor || null }, "facts"));
-    patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(group, info), "danger quiet")]);
+    patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(route, group, info), "danger quiet")]);
     lag.draw(info);
   });
 }
@@ -85,7 +85,7 @@ function showGroup(container, route, group) {
 const membersWarning = ({ members }) => members > 0
   && h("p", { className: "alert" }, `This group has ${plural(members, "active member")}. Stop its consumers first, or the change is refused.`);
 
-function remove(group, info) {
+function remove(route, group, info) {
   ask({
     title: `Delete the group ${group}?`,
     action: "Delete group",
@@ -94,9 +94,9 @@ function remove(group, info) {
       `This deletes its offsets in ${plural(info.partitions, "partition")}${info.topics.length ? ` of ${names(info.topics)}` : ""}.`,
       "A consumer that joins it again starts as in a new group, and may process records again or skip some.")],
     async submit() {
-      await request("delete_group", { group });
+      await request("delete_group", { group, topics: info.topics });
       notify(`Deleted the group ${group}.`);
-      location.hash = "#groups";
+      route.go(["groups"]);
     },
   });
 }

@@ -4,12 +4,13 @@ import { field, fill, h, note, panel, patch, select } from "./dom.js";
 import { count } from "./format.js";
 
 const MAX_BARS = 60;
+const MAX_MAGNITUDE = 1e305; // an axis needs some room beyond its values
 const NONE = -1;
 
 // Decimals and large integers arrive as text.
 function number(value) {
-  if (typeof value === "number") return value;
-  return typeof value === "string" && /^-?\d+(\.\d+)?(e[+-]?\d+)?$/.test(value) ? Number(value) : null;
+  const result = value === null ? NaN : Number(value);
+  return Math.abs(result) < MAX_MAGNITUDE ? result : null;
 }
 
 function time(value) {
@@ -80,7 +81,8 @@ export class Plot {
     const names = [...groups.keys()].sort((a, b) => groups.get(b).length - groups.get(a).length || compare(a, b)).slice(0, MAX_SERIES).sort(compare);
     const notes = groups.size > names.length ? [`Showing ${names.length} of ${count(groups.size)} series.`] : [];
     const axes = { x: columns[x], y: columns[y] };
-    const isBars = !["number", "time"].includes(kinds[x]);
+    const position = kinds[x] === "time" ? time : number;
+    const isBars = !["number", "time"].includes(kinds[x]) || !hasScale(this.rows.map((row) => position(row[x])));
     [this.chart.element.hidden, this.#bars.hidden] = [isBars, !isBars];
     if (isBars) {
       const order = new Map([...new Set(this.rows.map((row) => String(row[x])))].map((label, index) => [label, index]));
@@ -89,13 +91,19 @@ export class Plot {
       if (bars.length > MAX_BARS) notes.push(`Showing the first ${MAX_BARS} of ${count(bars.length)} bars.`);
       patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, axes));
     } else {
-      const position = kinds[x] === "time" ? time : number;
       const points = names.flatMap((name, index) => groups.get(name).map((row) => [position(row[x]), index, number(row[y])])).filter(([at]) => at !== null);
       const { xs, values, isScatter } = aligned(points, names.length);
       this.chart.draw(xs, names.map((name, index) => [name, values[index]]), { ...axes, isTime: kinds[x] === "time", isScatter });
     }
     patch(this.#note, notes.join(" "));
   }
+}
+
+// Whether ticks can tell these positions apart, given the precision of a double. That of 64-bit ids cannot.
+function hasScale(positions) {
+  const known = positions.filter((one) => one !== null);
+  const [low, high] = [Math.min(...known), Math.max(...known)];
+  return known.length > 0 && (high - low || 1) > Math.max(-low, high) * 1e-12;
 }
 
 const compare = new Intl.Collator("en", { numeric: true }).compare;

@@ -34,14 +34,14 @@ function open(route, query) {
     route.about.write && h("div", { className: "buttons end" }, h("button", { className: "danger quiet", onclick: async () => await drop(route, query) && dialog.close() }, "Drop query")));
 }
 
-function drop(route, { name, target }) {
+function drop(route, { name, target, sql }) {
   return ask({
     title: `Drop the query ${name}?`,
     action: "Drop query",
     isDestructive: true,
     body: facts("This stops the query, and deletes its state and its offsets.", ["The topic ", code(target), " keeps its records."]),
     async submit() {
-      await request("drop_query", { name });
+      await request("drop_query", { name, sql });
       notify(`Dropped the query ${name}.`);
       route.refresh();
     },

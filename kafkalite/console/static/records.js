@@ -226,6 +226,9 @@ export async function openRecord(topic, partition, offset, selection, signal) {
       table([["Name", ([name]) => highlight(name, false, pattern), "name mono"], ["Value", ([, value]) => rendered(value, pattern), "name mono"]], record.headers),
       record.header_count > record.headers.length && note(`Showing ${count(record.headers.length)} of ${count(record.header_count)} headers.`),
     ]);
+  if (record.hit && !dialog.querySelector("mark")) { // it is within binary data, or in a header that is not shown in full
+    dialog.querySelector(".note").after(note(`Match in the ${record.hit.part}: `, h("code", {}, highlight(record.hit.text, false, pattern))));
+  }
   const mark = dialog.querySelector("pre mark");
   if (mark) mark.closest("pre").scrollTop = mark.offsetTop - mark.closest("pre").clientHeight / 2;
   return dialog;

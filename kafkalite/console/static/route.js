@@ -40,6 +40,11 @@ export class Route {
     showError(null);
   }
 
+  // Opens another screen, unless the user has left this one while a request was running.
+  go(path) {
+    if (!this.signal.aborted) location.hash = href(path);
+  }
+
   get(name, otherwise = "") {
     return this.params.get(name) ?? otherwise;
   }

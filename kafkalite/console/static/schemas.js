@@ -1,11 +1,12 @@
 // The subjects of the schema registry, their versions, and the difference between two of them.
 import { copyButton } from "./dialog.js";
-import { badge, code, empty, field, fill, h, heading, href, link, note, panel, select } from "./dom.js";
+import { badge, code, empty, field, fill, h, heading, link, note, panel, select } from "./dom.js";
 import { count, plural } from "./format.js";
 import { highlight } from "./highlight.js";
 import { listing } from "./listing.js";
 
 const CONTEXT_LINES = 20;
+const MAX_COLORED_CHARACTERS = 50000;
 
 export function show(container, route) {
   if (route.path[1]) return container.append(heading(route.path[1], ["Schemas", "#schemas"]), subjectPanel(route, route.path[1], null, ""));
@@ -18,7 +19,7 @@ export function show(container, route) {
       ["Versions", (one) => count(one.versions), "number", "versions"],
       ["Latest id", (one) => String(one.id), "number wide", "id"],
     ],
-    onOpen: (one) => { location.hash = href(["schemas", one.subject]); },
+    onOpen: (one) => route.go(["schemas", one.subject]),
     nothing: () => ["There are no schemas. A schema registry keeps them in the topic ", code("_schemas"), "."],
   })));
 }
@@ -58,9 +59,10 @@ function subjectPanel(route, subject, title, prefix) {
 // In a diff, long runs of unchanged lines are left out.
 function linesOf({ lines, type }) {
   const isDiff = lines.some(([sign]) => sign !== " ");
+  const isColored = type !== "PROTOBUF" && lines.reduce((sum, [, text]) => sum + text.length, 0) < MAX_COLORED_CHARACTERS;
   const isShown = (index) => !isDiff || lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(([sign]) => sign !== " ");
   return lines.map(([sign, text], index) => {
-    if (isShown(index)) return h({ "+": "ins", "-": "del" }[sign] ?? "span", {}, highlight(text, type !== "PROTOBUF"), "\n");
+    if (isShown(index)) return h({ "+": "ins", "-": "del" }[sign] ?? "span", {}, highlight(text, isColored), "\n");
     return (!index || isShown(index - 1)) && h("span", { className: "null" }, "⋯\n");
   });
 }

@@ -91,12 +91,12 @@ export function show(container, route) {
   async function confirmChange(query) {
     halt("");
     status.textContent = "Nothing was changed.";
-    const deletes = /\bDELETE\s+TOPIC\b/i.test(query);
+    const deletes = /\bDELETE\b.*\bTOPIC\b/is.test(query); // a comment may be between them
     const isConfirmed = await ask({
       title: "Run this statement?",
       action: "Run statement",
       isDestructive: deletes || /\b(DROP|REPLACE)\b/i.test(query),
-      body: [h("pre", {}, query), h("p", {}, deletes ? "It permanently deletes the topic that it names, with all its records." : "It changes the store.")],
+      body: [h("pre", {}, query), h("p", {}, deletes ? "DELETE TOPIC permanently deletes the topic that it names, with all its records." : "It changes the store.")],
     });
     if (isConfirmed) run(query, true);
   }

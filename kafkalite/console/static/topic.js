@@ -29,7 +29,7 @@ export function show(container, route) {
   const tab = TABS.has(wanted) ? wanted : "records";
   const [summary, tabs, content] = [h("div", { className: "summary" }), h("nav", { className: "tabs", ariaLabel: "Tabs" }), h("div")];
   const actions = route.about.write && h("div", { className: "buttons" },
-    button("Append record", () => append(route, name), "main"), button("Delete topic", () => remove(name).catch(showError), "danger quiet"));
+    button("Append record", () => append(route, name), "main"), button("Delete topic", () => remove(route, name).catch(showError), "danger quiet"));
   let info = {};
 
   function drawTabs() {
@@ -62,8 +62,8 @@ function retention({ retention_ms: time, retention_bytes: bytes }) {
   return [time >= 0 && duration(time), bytes >= 0 && `${size(bytes)} per partition`].filter(Boolean).join(" or ") || "forever";
 }
 
-async function remove(name) {
-  const [info, { totals }] = await Promise.all([request("topic", { topic: name }), request("partitions", { topic: name })]);
+async function remove(route, name) {
+  const [info, { totals }] = await Promise.all([request("topic", { topic: name }, route.signal), request("partitions", { topic: name }, route.signal)]);
   const typed = input({ required: true });
   const contents = totals.records === null ? `up to ${plural(totals.offsets, "record")}` : plural(totals.records, "record");
   await ask({
@@ -84,7 +84,7 @@ async function remove(name) {
       if (typed.value.trim() !== name) throw new Error(`Type ${name} to confirm.`);
       await request("delete_topic", { topic: name, topic_id: info.topic_id });
       notify(`Deleted the topic ${name}.`);
-      location.hash = "#topics";
+      route.go(["topics"]);
     },
   });
 }
@@ -114,7 +114,7 @@ function showPartitions(container, route, name) {
 }
 
 async function addPartitions(route, name) {
-  const info = await request("topic", { topic: name });
+  const info = await request("topic", { topic: name }, route.signal);
   const total = input({ type: "number", min: info.partitions + 1, value: info.partitions + 1, required: true });
   await ask({
     title: `Add partitions to ${name}`,
@@ -128,7 +128,7 @@ async function addPartitions(route, name) {
         "Partitions cannot be removed again.",
         ["Existing records do not move, so new records of a key may go to another partition than its earlier ones. ", code("kafkalite topic repartition"), " keeps them together."]),
       async submit() {
-        await request("alter_topic", { topic: name, topic_id: info.topic_id, settings: {}, partitions: total.valueAsNumber });
+        await request("add_partitions", { topic: name, topic_id: info.topic_id, partitions: total.valueAsNumber });
         notify(`${name} now has ${plural(total.valueAsNumber, "partition")}.`);
         route.refresh();
       },
@@ -185,7 +185,7 @@ function edit(route, topic, id, setting) {
     explain();
   }, "small");
   async function save() {
-    await request("alter_topic", { topic, topic_id: id, settings: { [name]: control.value } });
+    await request("alter_topic", { topic, topic_id: id, setting: name, before: setting.value, value: control.value });
     notify(`Changed ${name} of ${topic}.`);
     route.refresh();
   }

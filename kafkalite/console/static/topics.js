@@ -1,7 +1,7 @@
 // The list of topics, and the dialog that creates one.
 import { request } from "./api.js";
 import { ask, notify } from "./dialog.js";
-import { button, checkbox, field, h, heading, href, input, link, note, panel, patch, select, tiles } from "./dom.js";
+import { button, checkbox, field, h, heading, input, link, note, panel, patch, select, tiles } from "./dom.js";
 import { count, rate, size } from "./format.js";
 import { listing } from "./listing.js";
 import * as topic from "./topic.js";
@@ -19,7 +19,7 @@ export function show(container, route) {
   } });
   const isKafka = ({ totals }) => Boolean(totals?.topics) && totals.bytes_per_s === null;
   const rateTitle = (result) => (isKafka(result) ? "Offsets/s" : "Records/s");
-  return container.append(heading("Topics", null, route.about.write && button("Create topic", create, "main")), summary, panel(null, listing(route, "topics", {
+  return container.append(heading("Topics", null, route.about.write && button("Create topic", () => create(route), "main")), summary, panel(null, listing(route, "topics", {
     args: () => ({ internal: Boolean(route.get("internal")) }),
     searchLabel: "Find a topic",
     tools: internal,
@@ -33,7 +33,7 @@ export function show(container, route) {
       [rateTitle(result), (one) => rate(one.records_per_s), "number wide", "records_per_s"],
       !isKafka(result) && ["Bytes/s", (one) => size(one.bytes_per_s), "number wide", "bytes_per_s"],
     ],
-    onOpen: (one) => { location.hash = href(["topics", one.topic]); },
+    onOpen: (one) => route.go(["topics", one.topic]),
     nothing: ({ hidden }) => (hidden ? "There are only internal topics." : "There are no topics yet."),
     onLoad(result) {
       const { totals } = result;
@@ -48,7 +48,7 @@ export function show(container, route) {
   }), footnote));
 }
 
-function create() {
+function create(route) {
   const name = input({ required: true, maxLength: 249 });
   const partitions = input({ type: "number", min: 1, value: 1, required: true });
   const [policy, retention] = [select(POLICIES), select(RETENTIONS)];
@@ -68,7 +68,7 @@ function create() {
       if (repeated) throw new Error(`${repeated[0]} is set twice: remove one.`);
       await request("create_topic", { topic: name.value.trim(), partitions: partitions.valueAsNumber, settings: Object.fromEntries(settings) });
       notify(`Created the topic ${name.value.trim()}.`);
-      location.hash = href(["topics", name.value.trim()]);
+      route.go(["topics", name.value.trim()]);
     },
   });
 }

@@ -17,8 +17,8 @@ from tests.conftest import OpenStore
 from tests.default.console.kit import ORIGIN, TOKEN, Api, api_of
 
 WRITES = (
-    "create_topic", "alter_topic", "delete_topic", "clean", "append", "resend", "reset_offsets", "delete_group",
-    "drop_query",
+    "create_topic", "alter_topic", "add_partitions", "delete_topic", "clean", "append", "resend", "reset_offsets",
+    "delete_group", "drop_query",
 )  # fmt: skip
 
 
@@ -104,7 +104,7 @@ def test_every_response_forbids_markup_and_other_hosts(api: Api) -> None:
         ("create_topic", {"topic": "orders", "partitions": 1, "settings": {}}, "already exists"),
         ("create_topic", {"topic": "new", "partitions": 1, "settings": {"colour": "red"}}, "colour"),
         ("delete_topic", {"topic": "orders", "topic_id": "other"}, "created again"),
-        ("alter_topic", {"topic": "orders", "topic_id": "other", "settings": {"retention.ms": "1"}}, "created again"),
+        ("add_partitions", {"topic": "orders", "topic_id": "other", "partitions": 2}, "created again"),
         ("resend", {"topic": "orders", "topic_id": "other", "letters": []}, "created again"),
         ("reset_offsets", {"group": "nobody", "changes": []}, "nobody"),
         ("subject", {"subject": "nothing"}, "no subject"),
@@ -230,9 +230,36 @@ def test_a_reset_stays_within_the_log(api: Api, shop: kafkalite.Store, to: str, 
     assert [one.committed for one in shop.groups("billing")[0].partitions] == expected
 
 
-def test_a_preview_is_refused_once_the_group_has_moved(api: Api, shop: kafkalite.Store) -> None:
+def test_a_confirmation_is_refused_once_its_subject_has_changed(api: Api, shop: kafkalite.Store) -> None:
+    def refusal(operation: str, **arguments: object) -> str:
+        before = state_of(shop)
+        reason = api.error(operation, **arguments)
+        assert state_of(shop) == before
+        return reason
+
+    edit = {"topic": "orders", "topic_id": shop.topic("orders").topic_id, "setting": "retention.ms"}
+    assert "changed to -1" in refusal("alter_topic", **edit, before="1000", value="2000")
+    assert "ASCII" in refusal("alter_topic", **edit, before="-1", value="\N{FULLWIDTH DIGIT ONE}")
     shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
     changes = api("preview_reset", group="billing", to="shift", value="1")
     shop.alter_offsets("billing", {TopicPartition("orders", 0): 2})
-    assert "changed since the preview" in api.error("reset_offsets", group="billing", changes=changes)
-    assert shop.groups("billing")[0].partitions[0].committed == 2
+    assert "changed since the preview" in refusal("reset_offsets", group="billing", changes=changes)
+    assert "other topics" in refusal("delete_group", group="billing", topics=["payments"])
+    shop.sql("CREATE STREAM copy AS SELECT item FROM orders")
+    assert "replaced" in refusal("drop_query", name="copy", sql="CREATE STREAM copy AS SELECT * FROM orders")
+    shop.delete_topic("orders")
+    shop.topic("orders").append(b"new")
+    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    assert "created again" in refusal("reset_offsets", group="billing", changes=changes)
+
+
+def test_hostile_records_give_small_responses(api: Api, shop: kafkalite.Store) -> None:
+    topic, mixed = shop.topic("large"), "a\N{HEBREW LETTER ALEF}".encode()
+    topic.append(mixed * 50_000, headers=[("name", mixed * 1500)] * 150 + [("last", b"needle")] * 99)
+    topic.append(b"[" * 150 + b"1," * 400_000 + b"1" + b"]" * 150)
+    topic.append(b"", headers=letter_headers(("orders", 0), 0, "g" * 500_000, 1, None))
+    selection = {"text": "needle"}
+    first, deep = (api("record", topic="large", partition=0, offset=offset, selection=selection) for offset in (0, 1))
+    assert len(json.dumps(first, ensure_ascii=False)) < 100_000
+    assert (first["hit"]["text"], deep["value"]["text"][:150]) == ("last: needle", "[" * 150)
+    assert len(json.dumps(api("dead_letters", topic="large"))) < 5000

@@ -42,6 +42,7 @@ def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
         store.alter_offsets(MARKUP, {TopicPartition("constructor", 0): 0})
         key = json.dumps({"keytype": "SCHEMA", "subject": MARKUP, "version": 1})
         store.topic("_schemas").append(json.dumps(schema).encode(), key=key.encode())
+        store.topic("_schemas").append(json.dumps(schema).encode(), key=key.replace("?%", r"\ud800").encode())
     name = quote(MARKUP, safe="")
     with console(path) as url, page_of(browser, url, "phone") as page:
         row(page, "constructor").wait_for()
@@ -51,6 +52,7 @@ def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
             "#topics/constructor/scheduled": "td.key",
             "#groups": "td a",
             f"#groups/{name}": "h1",
+            "#schemas": "td a",
             f"#schemas/{name}": ".diff",
         }.items():
             visit(page, fragment)
@@ -68,6 +70,8 @@ def test_results_stay_text_and_labels_never_overlap(browser: Browser, tmp_path: 
         f"SELECT '{MARKUP * 9}' || range AS {name}, range - 50 AS y FROM range(100)",
         f"SELECT range // 2 AS {name}, '{MARKUP}' || range % 2 AS s, range AS \"__proto__\" FROM range(100)",
         "SELECT range * 123456789012345 AS x, -range * 987654321098 AS y FROM range(100)",
+        "SELECT 1800000000000000001 + range AS id, 1.7e308 - range AS y FROM range(60)",
+        "SELECT 0.3 + range * 1e-17 AS x, range AS y FROM range(60)",
         "SELECT range / 1e9 AS x, 1e300 * range AS y FROM range(100)",
         "SELECT range // 30 AS x, range % 30 AS s, 1 / (range + 1) AS y FROM range(90)",
         *(

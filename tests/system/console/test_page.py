@@ -485,7 +485,7 @@ def test_a_statement_that_writes_asks_first(site: Site) -> None:
     with site.open("#sql") as page:
         for answer in "Cancel", "Run statement":
             assert "drafts" in site.store.topics()
-            run_query(page, "DROP STREAM drafts DELETE TOPIC")
+            run_query(page, "DROP STREAM drafts DELETE /* with its records */ TOPIC")
             page.get_by_text("permanently deletes the topic").wait_for()
             click(page, answer)
             expect(page.locator("dialog")).to_have_count(0)
