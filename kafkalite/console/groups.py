@@ -103,7 +103,8 @@ class Groups:
                 change = msgspec.structs.asdict(
                     OffsetChange(name, handle.topic_id, one.partition, one.committed, offset)
                 )
-                rows.append(change | {"shift": offset - max(current, one.start), "lag": one.end - offset})
+                deleted = max(0, one.start - current)
+                rows.append(change | {"deleted": deleted, "shift": offset - current - deleted, "lag": one.end - offset})
         return rows
 
     def reset_offsets(self, group: str, changes: list[OffsetChange]) -> None:

@@ -1,6 +1,7 @@
 """Samples the store in a thread, for the lists of topics and groups, the rates, and the history of the charts."""
 
 import logging
+import math
 import threading
 from collections import deque
 from heapq import nlargest
@@ -17,6 +18,8 @@ MAX_DUTY_CYCLE: Final = 0.1
 """The fraction of the time that sampling may take."""
 WAIT_SECONDS: Final = 1.0
 """How long a request waits for the first sample, or for one that includes the console's own last write."""
+STALL_SECONDS: Final = 5.0
+"""How much longer than usual a sample may take before the page reports that the store is not responding."""
 HISTORY_POINTS: Final = 900
 """The number of points in the charts."""
 MAX_LAG_HISTORIES: Final = 200
@@ -44,6 +47,8 @@ class Live:
         self._bases: deque[Sample] = deque(maxlen=2)
         """The samples of the last two points. Rates are since the older one, so their interval is never very short."""
         self._error: str | None = None
+        self._overdue_at = math.inf
+        """When the running sample counts as stalled."""
         self._changed = threading.Condition()
         self._requested = 1
         self._completed = 0
@@ -75,13 +80,16 @@ class Live:
 
     def is_behind(self) -> bool:
         """Return whether the latest sample lacks a write of the console, or is old because sampling is slow."""
-        age = self.status()["age"] or 0
-        return self._error is None and (self._completed < self._requested or age > 2 * INTERVAL_SECONDS)
+        status = self.status()
+        return not status["error"] and (
+            self._completed < self._requested or (status["age"] or 0) > 2 * INTERVAL_SECONDS
+        )
 
     def status(self) -> Row:
-        """Return the age in seconds of the latest sample, and the error of the last attempt."""
-        snapshot = self._snapshot
-        return {"age": None if snapshot is None else round(monotonic() - snapshot.sample.time), "error": self._error}
+        """Return the age in seconds of the latest sample, and why there is no newer one."""
+        snapshot, now = self._snapshot, monotonic()
+        error = self._error or ("The store is not responding." if now > self._overdue_at else None)
+        return {"age": None if snapshot is None else round(now - snapshot.sample.time), "error": error}
 
     def lag_history(self, groups: list[str]) -> Row:
         """Return the times of the samples, and a list of lags for each of these groups."""
@@ -110,19 +118,23 @@ class Live:
 
     def _run(self) -> None:
         sampler = Sampler(self._store)
+        durations: deque[float] = deque(maxlen=2)  # the shorter one counts, since an outage makes a single one long
         while not self._is_stopping:
             started, requested = monotonic(), self._requested
+            self._overdue_at = started + STALL_SECONDS + 2 * min(durations, default=math.inf)
             try:
                 self._add(sampler.sample(started))
                 self._error = None
+                durations.append(monotonic() - started)
             except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may become reachable again
                 self._error = str(error)
             except Exception as error:  # a bug, which must not freeze every open page
                 logging.getLogger("kafkalite.console").exception("reading the store's metrics failed")
                 self._error = repr(error)
             pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
-            if self._error is None:
-                pause = max(pause, (monotonic() - started) / MAX_DUTY_CYCLE)
+            if self._error is None and len(durations) > 1:
+                pause = max(pause, min(durations) / MAX_DUTY_CYCLE)
+            self._overdue_at = math.inf
             with self._changed:
                 self._completed = requested
                 self._changed.notify_all()
@@ -135,7 +147,9 @@ class Live:
             bases.append(now)
         totals: dict[str, Any] = compare(bases[0] if len(bases) > 1 else now._replace(time=now.time - 1), now)
         topics = {one["topic"]: one for one in totals.pop("topics")}
-        groups = {one["group"]: one | {"type": now.groups[one["group"]].type} for one in totals.pop("groups")}
+        groups = {one["group"]: one for one in totals.pop("groups")}
+        for name, group in now.groups.items():
+            groups[name] |= {"type": group.type, "partitions": len(group.partitions)}
         totals |= {"topics": len(topics), "groups": len(groups)}
         totals["partitions"] = sum(one["partitions"] for one in topics.values())
         self._snapshot = Snapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))

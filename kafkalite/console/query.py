@@ -17,6 +17,7 @@ import contextlib
 import json
 import math
 import os
+import re
 import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncGenerator, Mapping
@@ -30,6 +31,7 @@ import kafkalite
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.formats.row_text import as_text
 from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.model import utc_time
 
 MAX_ROWS: Final = 1000
 MAX_CHARACTERS: Final = 1000
@@ -41,6 +43,9 @@ EXIT_SECONDS: Final = 0.5
 MAX_EXACT_INTEGER: Final = 2**53
 """JavaScript represents integers exactly up to this value."""
 MAX_LINE_BYTES: Final = 1 << 26
+NOT_CODE: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
+WINDOW_CLAUSE: Final = re.compile(r"\bWINDOW\s+(TUMBLING|HOPPING)\s*\(", re.IGNORECASE)
+WINDOW_COLUMN: Final = re.compile(r"\bwindow_?(start|end)\b", re.IGNORECASE)
 READ_ONLY: Final = "the console is read-only: start it with --write to make changes"
 
 Config = Mapping[str, str]
@@ -156,7 +161,10 @@ def main(store: str, write: str = "") -> None:
     Thread(target=_interrupt_at_eof, args=(_detach_stdin(),), daemon=True).start()
     try:
         with kafkalite.connect(store, create=False, read_only=not (write and is_confirmed), config=config) as opened:
-            _print_rows(opened.sql(query))
+            result = opened.sql(query)
+            code = NOT_CODE.sub(" ", query)
+            is_windowed = result.is_endless and not is_confirmed and WINDOW_CLAUSE.search(code) is not None
+            _print_rows(result, adds_window=is_windowed and not WINDOW_COLUMN.search(code))
     except kafkalite.KafkaliteError as error:
         if isinstance(error, kafkalite.StorePermissionError) and "read_only=True" in str(error):
             _print({"needs_confirmation": True} if write else {"error": READ_ONLY})
@@ -179,23 +187,27 @@ def _interrupt_at_eof(fd: int) -> None:
     _thread.interrupt_main()
 
 
-def _print_rows(result: kafkalite.QueryResult) -> None:
-    names = result.columns
-    kinds: list[str | None] = [None] * len(names)
-    _print({"is_endless": result.is_endless, "columns": list(map(_cell, names))})
-    is_truncated = False
+def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
+    """Print a result. With `adds_window`, its rows differ only in their windows, so each starts with that."""
+    extra, names = ["window_start"] * adds_window, result.columns
+    kinds: list[str | None] = [None] * len([*extra, *names])
+    _print({"is_endless": result.is_endless, "columns": [*extra, *map(_cell, names)]})
+    is_truncated, warning_count = False, 0
     for count, row in enumerate(result):
         if row.columns != names:  # they were not known before this record
-            names, kinds = row.columns, [None] * len(row.columns)
-            _print({"is_endless": result.is_endless, "columns": list(map(_cell, names))})
+            names, kinds = row.columns, [None] * len([*extra, *row.columns])
+            _print({"is_endless": result.is_endless, "columns": [*extra, *map(_cell, names)]})
         if is_truncated := count == MAX_ROWS and not result.is_endless:
             break
-        if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, row, strict=True)]):
+        key = row.key
+        values = (key and utc_time(json.loads(key)[-1]), *row) if adds_window else row
+        if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, values, strict=True)]):
             kinds = known
             _print({"kinds": kinds})
-        cells = None if row.deleted else [_cell(value) for value in row]
-        key = row.key
+        cells = None if row.deleted else [_cell(value) for value in values]
         _print(cells if key is None else {"key": key.hex(), "row": cells})
+        if result.is_endless and warning_count < (warning_count := len(result.warnings)):
+            _print({"warnings": result.warnings})
     _print({"is_truncated": is_truncated, "warnings": result.warnings})
 
 

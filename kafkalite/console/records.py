@@ -1,5 +1,6 @@
 """Searching, opening and appending records, and resending dead letters."""
 
+import contextlib
 from collections.abc import Sequence
 from itertools import islice
 from typing import Annotated, Final, Literal
@@ -112,10 +113,10 @@ class Records:
 
     def _read(self, topic: str, partition: int, offset: int) -> RawRecord:
         handle = open_topic(self._store, topic)
-        record = next(handle.read(partition, start=offset, until=offset + 1), None)
-        if record is None:
-            raise ValueError(f"partition {partition} has no record at offset {offset}: it may have been compacted")
-        return record
+        with contextlib.suppress(kafkalite.OffsetOutOfRangeError):
+            for record in handle.read(partition, start=offset, until=offset + 1):
+                return record
+        raise ValueError(f"partition {partition} has no record at offset {offset}: it may have been deleted")
 
     def append(
         self, topic: str, key: tuple[Encoding, str], value: tuple[Encoding, str], headers: Sequence[tuple[str, str]],
@@ -134,18 +135,19 @@ class Records:
 
     def dead_letters(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List the dead letters that have not been resent. `matching` identifies those of all pages."""
-        handle, decoder = open_topic(self._store, topic), self._filter(Selection())
-        rows = []
-        for letter in islice(kafkalite.dead_letters(self._store, topic), MAX_LETTERS + 1):
-            record = letter.record
-            row = _row(record, *decoder.decode(letter.source_topic or topic, record.key, record.value), "auto")
-            texts = {"source": letter.source_topic, "group": letter.group_id, "error": letter.error}
-            row |= {name: text and text[:MAX_PREVIEW_CHARACTERS] for name, text in texts.items()}
-            rows.append(row | {"attempts": letter.delivery_count, "key_text": row["key"]["text"]})
-        matching = listing.matching(rows[:MAX_LETTERS], "error", "source", "group", "key_text")
-        return listing.page_of(matching) | {
-            "matching": [(one["partition"], one["offset"], one["source"]) for one in matching],
-            "limit": MAX_LETTERS if len(rows) > MAX_LETTERS else None,
+        handle, wanted = open_topic(self._store, topic), self._filter(Selection(text=listing.search))
+        letters, rows = kafkalite.dead_letters(self._store, topic), []
+        for letter in islice(letters, MAX_LETTERS):
+            values = tuple(("", data) for _, data in letter.record.headers)  # every letter has "errors" in their names
+            record = letter.record._replace(topic=letter.source_topic or topic, headers=values)
+            if wanted.matches(record):
+                row = _row(record, *wanted.decode(record.topic, record.key, record.value), "auto")
+                texts = {"source": letter.source_topic, "group": letter.group_id, "error": letter.error}
+                row |= {name: text and text[:MAX_PREVIEW_CHARACTERS] for name, text in texts.items()}
+                rows.append(row | {"attempts": letter.delivery_count})
+        return listing.page_of(rows) | {
+            "matching": [(one["partition"], one["offset"], one["source"]) for one in rows],
+            "limit": next(letters, None) and MAX_LETTERS,
             "topic_id": handle.topic_id,
         }
 

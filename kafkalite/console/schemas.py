@@ -71,7 +71,7 @@ class Subjects:
             self._catch_up()
             versions = self._live_versions(subject)
             if not versions:
-                raise ValueError(f"there is no subject {subject!r}: the page Schemas lists them")
+                raise ValueError(f"there is no subject {subject!r}: the screen Schemas lists them")
             summary = self._summary(subject, versions)
         for number in version, base:
             if number is not None and number not in versions:

@@ -10,6 +10,7 @@ the forward search.
 """
 
 import contextlib
+import json
 import math
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -40,7 +41,10 @@ Cursor = dict[int, int]
 
 def open_topic(store: kafkalite.Store, name: str, topic_id: str | None = None) -> Raw:
     """Open an existing topic. With an id, refuse a topic that has replaced the one that the user saw."""
-    topic = store.topic(name, create=False)
+    try:
+        topic = store.topic(name, create=False)
+    except kafkalite.UnknownTopicError:  # its advice is for programs
+        raise kafkalite.UnknownTopicError(f"there is no topic {name!r}: the screen Topics lists them") from None
     if topic_id not in (None, topic.topic_id):
         raise ValueError(f"topic {name!r} was deleted and created again since this page loaded it: reload the page")
     return topic
@@ -65,13 +69,14 @@ def parse_time(text: str) -> datetime:
 class Filter:
     """Decodes and selects records. All conditions that are set must hold.
 
-    `key` is the entire key, as displayed. `text` is a case-insensitive substring of the key, the value or a header; the
-    space after the name of a JSON field is optional. `type` is the format of values.
+    `key` is the entire key, as displayed; the quotes of a JSON string are optional. `text` is a case-insensitive
+    substring of the key, the value or a header; the space after the name of a JSON field is optional. `type` is the
+    format of values.
     """
 
     def __init__(self, key: str = "", text: str = "", type: str = "auto", schemas: Schemas | None = None) -> None:  # noqa: A002
         self.type = type
-        self._key = key
+        self._keys = (key, json.dumps(key, ensure_ascii=False)) if key else ()
         self._schemas = schemas
         compact = text.lower().replace('": ', '":')
         self._needles = {text.lower(), compact, compact.replace('":', '": ')} - {""}
@@ -90,7 +95,7 @@ class Filter:
     def matches(self, record: RawRecord) -> bool:
         """Return whether a record matches."""
         key, value = self.decode(record.topic, record.key, record.value)
-        if self._key and (key is None or render(key, "auto", len(self._key) + 1)["text"] != self._key):
+        if self._keys and render(key, "auto", len(self._keys[-1]) + 1)["text"] not in self._keys:
             return False
         if not self._needles:
             return True

@@ -1,7 +1,9 @@
 """The list of topics, the page of one topic, and the operations that create, alter and delete topics."""
 
+import contextlib
+from collections.abc import Mapping
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import kafkalite
 from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, render
@@ -40,7 +42,11 @@ class Topics:
     def topic(self, topic: str) -> Row:
         """Describe a topic. Its size and its groups are as of the latest sample."""
         handle, snapshot = open_topic(self._store, topic), self._live.snapshot()
-        settings = handle.settings
+        settings: Mapping[str, Any] = {}
+        with contextlib.suppress(kafkalite.StorePermissionError):  # a consumer needs no DESCRIBE_CONFIGS
+            settings = handle.settings
+        ends = handle.end_offsets(isolation_level="read_uncommitted")
+        hidden = sum(max(0, ends.get(number, 0) - end) for number, end in handle.end_offsets().items())
         known = {} if snapshot is None else snapshot.sample.groups
         groups = [name for name, one in known.items() if lag_of(one, topic) is not None]
         return {
@@ -50,6 +56,7 @@ class Topics:
             "partitions": handle.partition_count,
             "group_count": None if snapshot is None else len(groups),
             "groups": groups[:MAX_NAMED_GROUPS],
+            "uncommitted": hidden,
             "scheduled": handle.scheduled_count(),
         }
 

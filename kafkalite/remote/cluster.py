@@ -179,7 +179,14 @@ class KafkaCluster:
                 f"no broker of {self.name} could be reached within {seconds:g} s: {reason}. Check host and port, and "
                 "whether the cluster requires TLS or a login (security.protocol in config=)"
             )
-        self.cluster_id = str(future.result().cluster_id)
+        found = future.result()
+        self.cluster_id = str(found.cluster_id)
+        if len(found.nodes) > 1:
+            self._bootstrap_from([address_of(node.host, node.port) for node in found.nodes])
+
+    def _bootstrap_from(self, brokers: list[str]) -> None:
+        """Let new clients start from these brokers too, since those of the URL may be down by then."""
+        self._settings["bootstrap.servers"] = ",".join(dict.fromkeys([*brokers, *hosts_of(self.name).split(",")]))
 
     def outcome(self, future: "Future[T]", what: str) -> T:
         """Wait for a request's result, and raise its failure as a kafkalite error."""
@@ -252,7 +259,7 @@ class KafkaCluster:
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
         if brokers := self._brokers():
-            self._settings["bootstrap.servers"] = ",".join(dict.fromkeys([*brokers, *hosts_of(self.name).split(",")]))
+            self._bootstrap_from(brokers)
             self._admins[lifecycle.forks] = self.client(AdminClient)
 
     def refuse_replaced(self, topic: TopicState) -> None:

@@ -115,20 +115,19 @@ export class Chart {
 
 // Horizontal bars, one per line, so that their labels cannot overlap. `bars` is a list of [label, number of its series,
 // value]. Consecutive bars with the same label form a group.
-export function barChart(bars, seriesNames, { x, y }) {
+export function barChart(bars, seriesNames, { x, y, series: title }) {
   const values = bars.map(([, , value]) => value ?? 0);
   const [low, high] = [Math.min(0, ...values), Math.max(0, ...values)];
   const at = (value) => (value - low) / (high - low || 1);
-  const color = (index) => `color-mix(in srgb, var(${colorName(index)}) ${100 - 30 * Math.floor(index / COLORS)}%, transparent)`;
-  return [
-    h("div", { className: "bars", role: "table", ariaLabel: `${y} by ${x}` },
-      h("div", { className: "axes", role: "row" }, h("span", { role: "columnheader" }, x), h("span", { role: "columnheader" }, y)),
-      bars.map(([label, series, value], index) => {
-        const isContinued = seriesNames.length > 1 && bars[index - 1]?.[0] === label;
-        return h("div", { className: isContinued ? "continued" : "", role: "row", title: seriesNames.length > 1 ? `${label}, ${seriesNames[series]}` : label },
-          h("span", { role: "rowheader" }, isContinued ? "" : label), bar(at(Math.min(0, value)), at(Math.max(0, value)), color(series)),
-          h("span", { className: "number", role: "cell" }, value === null ? "null" : valueLabel(value)));
-      })),
-    seriesNames.length > 1 && h("p", { className: "legend" }, seriesNames.map((name, index) => h("span", {}, h("i", { style: `background: ${color(index)}` }), name))),
-  ];
+  const isGrouped = title !== undefined;
+  const label = (text, role) => h("span", { role, title: text }, text);
+  return h("div", { className: `bars ${isGrouped ? "grouped" : ""}`, role: "table", ariaLabel: `${y} by ${x}` },
+    h("div", { className: "axes", role: "row" }, [x, ...(isGrouped ? [title] : []), y].map((text) => label(text, "columnheader"))),
+    bars.map(([text, series, value], index) => {
+      const isContinued = isGrouped && bars[index - 1]?.[0] === text;
+      return h("div", { className: isContinued ? "continued" : "", role: "row" },
+        label(isContinued ? "" : text, "rowheader"), isGrouped && label(seriesNames[series], "rowheader"),
+        bar(at(Math.min(0, value)), at(Math.max(0, value)), `var(${colorName(series)})`),
+        h("span", { className: "number", role: "cell" }, value === null ? "null" : valueLabel(value)));
+    }));
 }

@@ -31,7 +31,7 @@ export function showDeadLetters(container, route, topic, onDeadLetter) {
   container.append(panel(null, h("div", { className: "records" }, listing(route, "dead_letters", {
     args: () => ({ topic }),
     repeats: false, // rows must not move while the user selects them
-    searchLabel: "Find by error, group or key",
+    searchLabel: "Find by error, group, key or value",
     tools,
     columns: () => [
       route.about.write && ["", box, "meta"],

@@ -37,7 +37,7 @@ export function groupList(route, topic, onLoad) {
       ["State", (one) => stateBadge(one.state), "", "state"],
       ["Type", (one) => one.type, "wide", "type"],
       ["Members", (one) => count(one.members), "number wide", "members"],
-      [topic ? "Lag in this topic" : "Lag", (one) => count(one.lag), "number", "lag"],
+      [topic ? "Lag in this topic" : "Lag", (one) => (one.partitions ? count(one.lag) : null), "number", "lag"],
       !topic && ["Offsets/s", (one) => rate(Math.max(0, one.records_per_s)), "number wide", "records_per_s"],
     ],
     onOpen: (one) => route.go(["groups", one.group]),
@@ -61,7 +61,7 @@ function showGroup(container, route, group) {
         ? [["In flight", (one) => count(one.in_flight), "number wide", "in_flight"], ["Delayed", (one) => count(one.delayed), "number wide", "delayed"]]
         : [["Member", (one) => one.owner, "wide name", "owner"]]),
     ],
-    nothing: () => "This group has no offsets.",
+    nothing: () => "This group has no offsets in a topic that this user may see.",
   });
   const members = listing(route, "members", {
     args: () => ({ group }),
@@ -76,7 +76,7 @@ function showGroup(container, route, group) {
   });
   container.append(heading(group, ["Groups", "#groups"], actions), summary, lag.element, panel("Offsets", offsets), panel("Members", members));
   route.poll("group", () => ({ group }), (info) => {
-    patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: count(info.lag), Assignor: info.assignor || null }, "facts"));
+    patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: info.partitions ? count(info.lag) : null, Assignor: info.assignor || null }, "facts"));
     patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(route, group, info), "danger quiet")]);
     lag.draw(info);
   });
@@ -126,7 +126,7 @@ function reset(route, group, info) {
 
 function confirmReset(route, group, info, changes) {
   const sum = (sign) => changes.reduce((total, one) => total + Math.max(0, sign * one.shift), 0);
-  const [repeated, skipped] = [sum(-1), sum(1)];
+  const [repeated, skipped, deleted] = [sum(-1), sum(1), changes.reduce((total, one) => total + one.deleted, 0)];
   const largest = changes.length > MAX_PREVIEW_ROWS ? changes.toSorted((a, b) => Math.abs(b.shift) - Math.abs(a.shift)).slice(0, MAX_PREVIEW_ROWS) : changes;
   return ask({
     title: `Reset ${plural(changes.length, "partition")} of ${group}?`,
@@ -135,16 +135,17 @@ function confirmReset(route, group, info, changes) {
     body: [
       membersWarning(info),
       facts(
-        repeated > 0 && `The group goes back by ${plural(repeated, "offset")}, and processes those records again.`,
-        skipped > 0 && `The group skips ${plural(skipped, "offset")}, and never processes those records.`,
-        !repeated && !skipped && "No position changes.",
+        repeated > 0 && `The group goes back by ${plural(repeated, "offset")}, and processes their records again.`,
+        skipped > 0 && `The group skips ${plural(skipped, "offset")}, and never processes their records.`,
+        deleted > 0 && `${plural(deleted, "offset")} that the group had not read ${deleted === 1 ? "was" : "were"} already deleted.`,
+        !repeated && !skipped && "The group continues with the same records as it would have.",
         info.type === "Share" && "A share group delivers all records from these offsets on, even those that it has already processed."),
       h("div", { className: "limited" }, table([
         ["Topic", (one) => one.topic, "name"],
         ["Partition", (one) => String(one.partition), "number"],
         ["Current", (one) => one.committed?.toString(), "number"],
         ["New", (one) => h("b", {}, String(one.offset)), "number"],
-        ["Change", (one) => (one.shift > 0 ? "+" : "") + count(one.shift), "number wide"],
+        ["Change", (one) => (one.shift + one.deleted > 0 ? "+" : "") + count(one.shift + one.deleted), "number wide"],
         ["New lag", (one) => count(one.lag), "number wide"],
       ], largest)),
       largest.length < changes.length && note(`Showing the ${count(largest.length)} largest changes.`),

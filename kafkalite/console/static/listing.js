@@ -1,6 +1,7 @@
 // A table that the server filters, sorts and pages. Its state is in the URL.
 import { button, empty, h, input, patch, table } from "./dom.js";
 import { count, duration } from "./format.js";
+import { showError } from "./route.js";
 
 const TYPING_MS = 150;
 const STALE_SECONDS = 15;
@@ -11,7 +12,10 @@ export function listing(route, operation, { args = () => ({}), columns, nothing,
   const body = h("div", {}, empty("Loading …"));
   const get = (name) => route.get(prefix + name);
   const state = () => ({ search: get("search"), sort: get("sort"), page: Math.max(1, Math.min(1e9, parseInt(get("page"), 10) || 1)) });
-  const reload = route.poll(operation, () => ({ ...args(), listing: state() }), draw, { repeats });
+  const reload = route.poll(operation, () => ({ ...args(), listing: state() }), draw, { repeats, onError(error) {
+    patch(body);
+    showError(error);
+  } });
   let timer = null;
 
   function change(values) {

@@ -6,7 +6,9 @@ import { badge, bar, button, code, h, heading, link, note, panel, patch, table, 
 import { count, duration, plural, rate, size } from "./format.js";
 import { sampleStatus } from "./listing.js";
 
+const SLOW_BACKUP_SECONDS = 5;
 const LATE_BACKUP_SECONDS = 60;
+const SILENT_MS = 5000;
 const FULL_DISK = 0.9;
 
 export function show(container, route) {
@@ -16,7 +18,11 @@ export function show(container, route) {
   container.append(heading("Overview", null, clean), summary, h("div", { className: "columns" },
     h("div", {}, panel("Throughput", throughput.element), panel("Replicas", replicas), panel("Backup", backup)),
     h("div", {}, panel("Disk", disk, journal.element))));
-  route.poll("brokers", () => ({}), (brokers) => patch(replicas, describeBrokers(brokers, route.about)));
+  let answeredAt = performance.now();
+  route.poll("brokers", () => ({}), (brokers) => {
+    answeredAt = performance.now();
+    patch(replicas, describeBrokers(brokers, route.about));
+  }, { onError: (error) => patch(replicas, note(error.message)) });
   route.poll("overview", () => ({}), ({ status, totals, stats, history, largest }) => {
     const unit = totals?.topics && totals.bytes_per_s === null ? "Offsets/s" : "Records/s";
     patch(summary, h("div", {}, sampleStatus(status)), totals && tiles({
@@ -27,6 +33,7 @@ export function show(container, route) {
       "Commits/s": rate(totals.commits_per_s),
       "Flush time": stats && (totals.flush_ms ? `${totals.flush_ms.toFixed(1)} ms` : "–"),
     }));
+    if (status.error && performance.now() - answeredAt > SILENT_MS) patch(replicas, note("Their state is unknown, because no leader responds."));
     if (!totals) return;
     const unreported = (what) => note(`This cluster does not report ${what} to this user. Use the cluster's own tools.`);
     patch(backup, stats ? describeBackup(stats) : unreported("its backups"));
@@ -51,8 +58,11 @@ function describeBrokers(brokers, { is_remote: isRemote }) {
 
 function describeBackup({ backup_lag_seconds: seconds, backup_lag_bytes: bytes }) {
   if (seconds === null) return note("There is no continuous backup. Start one with ", code("kafkalite backup --follow"), " or ", code("kafkalite serve --backup"), ".");
-  const state = seconds > LATE_BACKUP_SECONDS ? badge("behind", "bad") : badge(seconds ? "pending" : "up to date");
-  return tiles({ "State": state, "Lag": seconds ? duration(seconds * 1000) : "none", "Not uploaded": size(bytes) }, "facts");
+  const state = seconds > LATE_BACKUP_SECONDS ? badge("behind", "bad") : badge(seconds ? "pending" : "up to date", seconds > SLOW_BACKUP_SECONDS ? "warning" : "");
+  return [
+    tiles({ "State": state, "Lag": seconds ? duration(seconds * 1000) : "none", "Not uploaded": size(bytes) }, "facts"),
+    seconds > SLOW_BACKUP_SECONDS && note("If the lag keeps growing, the uploader has stopped or is failing: check its log."),
+  ];
 }
 
 function describeDisk(stats, largest) {

@@ -5,6 +5,8 @@ import { count } from "./format.js";
 
 const MAX_BARS = 60;
 const MAX_MAGNITUDE = 1e305; // an axis needs some room beyond its values
+const MAX_KEY_CANDIDATES = 12;
+const MAX_GUESSED_SERIES = 200;
 const NONE = -1;
 
 // Decimals and large integers arrive as text.
@@ -14,6 +16,7 @@ function number(value) {
 }
 
 function time(value) {
+  if (typeof value === "number") return value / 1000;
   if (typeof value !== "string" || !/^\d{4}-\d\d-\d\d([ T]|$)/.test(value)) return null;
   const text = value.replace(" ", "T");
   const milliseconds = Date.parse(/T.*([+-]|Z)|^.{10}$/.test(text) ? text : `${text}Z`);
@@ -34,7 +37,8 @@ export class Plot {
   }
 
   // The kind of a column is "number", "time", "label", or null if it has no values.
-  draw(columns, kinds, rows) {
+  draw(columns, givenKinds, rows) {
+    const kinds = givenKinds.map((kind, index) => (/^window(start|end)$/i.test(columns[index]) ? "time" : kind)); // milliseconds
     Object.assign(this, { columns, kinds, rows });
     const numbers = this.#columnsOf("number");
     this.element.hidden = !rows.length || !numbers.length || kinds.filter(Boolean).length < 2;
@@ -57,22 +61,22 @@ export class Plot {
     return [...this.kinds.keys()].filter((index) => this.kinds[index] === kind);
   }
 
-  // The columns in the URL, or else a guess. X is a time, a label, or the first number. Y is the last number. If values
-  // of X repeat, the series is the column that tells those rows apart.
+  // The columns in the URL, or else a guess. Y is the last number. X and the series are the columns that tell the rows
+  // apart: X is the time among them, or else the number with the most values, or else the first.
   #choice() {
-    const { columns, rows } = this;
+    const { columns, kinds, rows } = this;
     const chosen = (name, valid) => valid.find((index) => (columns[index] ?? "-") === this.route.get(name, null));
     const distinct = (...indexes) => new Set(rows.map((row) => JSON.stringify(indexes.map((index) => row[index])))).size;
     const [times, labels, numbers] = ["time", "label", "number"].map((kind) => this.#columnsOf(kind));
-    const isOwn = (index) => !columns[index].startsWith("_");
-    const y = chosen("y", numbers) ?? numbers.findLast(isOwn) ?? numbers.at(-1);
-    const keys = numbers.filter((index) => index !== y && isOwn(index));
-    const isGroupedByNumber = keys[0] === 0 && distinct(0) > distinct(labels[0]);
-    const x = chosen("x", [...columns.keys()]) ?? times[0] ?? (isGroupedByNumber ? 0 : labels[0]) ?? numbers.find((index) => index !== y);
-    const candidates = [...labels, ...keys].filter((index) => index !== x && isOwn(index));
-    const separates = (index) => distinct(x, index) === rows.length;
-    const guess = distinct(x) < rows.length ? candidates.find(separates) : candidates.find((index) => labels.includes(index) && times.includes(x) && distinct(index) <= MAX_SERIES);
-    return { x, y, series: chosen("series", [NONE, ...columns.keys()]) ?? guess ?? NONE };
+    const isPlain = columns.includes("_offset"); // records, in which the metadata would tell all rows apart
+    const y = chosen("y", numbers) ?? numbers.findLast((index) => !columns[index].startsWith("_")) ?? numbers.at(-1);
+    const candidates = (isPlain && times.length ? times : [...times, ...labels, ...numbers]).filter((index) => index !== y);
+    const keys = [];
+    for (const index of candidates.slice(0, MAX_KEY_CANDIDATES)) if (distinct(...keys, index) > distinct(...keys)) keys.push(index);
+    const largest = (kind) => keys.filter((index) => kinds[index] === kind).sort((a, b) => distinct(b) - distinct(a))[0];
+    const x = chosen("x", [...columns.keys()]) ?? largest("time") ?? largest("number") ?? keys[0] ?? labels[0] ?? candidates[0];
+    const others = keys.filter((index) => index !== x && (kinds[x] === "label" || distinct(index) <= MAX_GUESSED_SERIES));
+    return { x, y, series: chosen("series", [NONE, ...columns.keys()]) ?? others[0] ?? NONE };
   }
 
   #plot(x, y, series) {
@@ -82,14 +86,16 @@ export class Plot {
     const notes = groups.size > names.length ? [`Showing ${names.length} of ${count(groups.size)} series.`] : [];
     const axes = { x: columns[x], y: columns[y] };
     const position = kinds[x] === "time" ? time : number;
-    const isBars = !["number", "time"].includes(kinds[x]) || !hasScale(this.rows.map((row) => position(row[x])));
+    const positions = this.rows.map((row) => position(row[x]));
+    const isRanking = kinds[x] === "number" && !isSorted(positions) && isSorted(this.rows.map((row) => number(row[y]))) && positions.length <= MAX_BARS;
+    const isBars = !["number", "time"].includes(kinds[x]) || !hasScale(positions) || isRanking;
     [this.chart.element.hidden, this.#bars.hidden] = [isBars, !isBars];
     if (isBars) {
       const order = new Map([...new Set(this.rows.map((row) => String(row[x])))].map((label, index) => [label, index]));
       const bars = names.flatMap((name, index) => groups.get(name).map((row) => [String(row[x]), index, number(row[y])]));
       bars.sort(([a], [b]) => order.get(a) - order.get(b));
       if (bars.length > MAX_BARS) notes.push(`Showing the first ${MAX_BARS} of ${count(bars.length)} bars.`);
-      patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, axes));
+      patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, { ...axes, series: columns[series] }));
     } else {
       const points = names.flatMap((name, index) => groups.get(name).map((row) => [position(row[x]), index, number(row[y])])).filter(([at]) => at !== null);
       const { xs, values, isScatter } = aligned(points, names.length);
@@ -98,6 +104,8 @@ export class Plot {
     patch(this.#note, notes.join(" "));
   }
 }
+
+const isSorted = (values) => [1, -1].some((sign) => values.every((value, index) => !index || sign * (value - values[index - 1]) >= 0));
 
 // Whether ticks can tell these positions apart, given the precision of a double. That of 64-bit ids cannot.
 function hasScale(positions) {

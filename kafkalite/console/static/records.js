@@ -63,8 +63,7 @@ export function showRecords(container, route, topic, onDeadLetter) {
     } catch (error) {
       if (signal.aborted) return;
       halt("");
-      status.textContent = "";
-      showError(error);
+      fill(status, h("span", { className: "problem" }, visit.isFollowing && "Following has stopped: ", error.message));
     }
   }
 
@@ -270,17 +269,25 @@ export async function append(route, topic) {
       h("div", { className: "fields" }, field("Value format", valueFormat), h("div", { className: "buttons" }, button("Add header", addHeader))),
       headers,
     ],
-    async submit() {
-      const metadata = await request("append", {
-        topic,
-        key: [key.value ? keyFormat.value : "null", key.value],
-        value: [valueFormat.value, value.value],
-        partition: partition.value ? partition.valueAsNumber : null,
-        headers: [...headers.children].map((row) => [row.children[0].value, row.children[1].value]),
-      });
-      notify(`Appended to partition ${metadata.partition} at offset ${metadata.offset}.`);
-      route.refresh();
-      route.onAppend?.();
-    },
+    submit: () => (valueFormat.value !== "null" || !key.value ? save() : ask({
+      title: `Append a tombstone to ${topic}?`,
+      action: "Append tombstone",
+      isDestructive: true,
+      body: h("p", {}, "If the topic is compacted, this deletes the key ", h("code", {}, key.value), " and all its records."),
+      submit: save,
+    })),
   });
+
+  async function save() {
+    const metadata = await request("append", {
+      topic,
+      key: [key.value ? keyFormat.value : "null", key.value],
+      value: [valueFormat.value, value.value],
+      partition: partition.value ? partition.valueAsNumber : null,
+      headers: [...headers.children].map((row) => [row.children[0].value, row.children[1].value]),
+    });
+    notify(`Appended to partition ${metadata.partition} at offset ${metadata.offset}.`);
+    route.refresh();
+    route.onAppend?.();
+  }
 }

@@ -60,7 +60,7 @@ export class Route {
 
   // Draws the response of a request now, and again periodically while the page is visible, unless `repeats` is false.
   // `args` returns its arguments. Returns a function that requests it again at once.
-  poll(name, args, draw, { repeats = true } = {}) {
+  poll(name, args, draw, { repeats = true, onError = showError } = {}) {
     let [timer, current, message] = [null, null, null];
     const load = async () => {
       clearTimeout(timer);
@@ -73,9 +73,9 @@ export class Route {
         if (banner.textContent === message) showError(null);
         draw(result);
       } catch (error) {
-        if (mine !== current) return;
+        if (mine !== current || this.signal.aborted) return;
         message = error.message;
-        showError(error);
+        onError(error);
       }
       if (repeats) timer = setTimeout(load, Math.min(MAX_PAUSE_MS, Math.max(POLL_MS, (performance.now() - started) / MAX_DUTY_CYCLE)));
     };

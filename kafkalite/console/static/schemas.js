@@ -44,12 +44,12 @@ function subjectPanel(route, subject, title, prefix) {
     };
     fill(controls,
       field("Version", select(numbers, { value: result.version, onchange: choose("version") }), "narrow"),
-      numbers.length > 1 && field("Compare with", select([["", "nothing"], ...numbers], { value: chosen("base"), onchange: choose("base") }), "narrow"),
+      numbers.length > 1 && field("Compare with", select([["", "nothing"], ...numbers.filter(([number]) => number !== result.version)], { value: chosen("base"), onchange: choose("base") }), "narrow"),
       h("div", { className: "buttons broad end" }, badge(result.type), badge(`id ${result.id}`, "neutral"), result.compatibility && badge(result.compatibility, "neutral"), copyButton("Copy the schema", () => result.schema)));
     [...controls.querySelectorAll("select")].find((one) => one.ariaLabel === focused)?.focus();
     const changed = (sign) => result.lines.filter(([each]) => each === sign).length;
     fill(body,
-      chosen("base") && note(`From version ${chosen("base")} to ${result.version}: ${plural(changed("+"), "line")} added, ${count(changed("-"))} removed.`),
+      chosen("base") && chosen("base") !== result.version && note(`From version ${chosen("base")} to ${result.version}: ${plural(changed("+"), "line")} added, ${count(changed("-"))} removed.`),
       h("pre", { className: "diff", tabIndex: 0 }, linesOf(result)),
       result.is_truncated && note("The schema is too large to show and compare in full. Copy it to see all of it."));
   }, { repeats: false });

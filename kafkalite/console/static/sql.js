@@ -134,7 +134,7 @@ export function show(container, route) {
 function receive(result, line) {
   if (line.columns) Object.assign(result, { columns: line.columns, kinds: [], isEndless: line.is_endless });
   else if (line.kinds) result.kinds = line.kinds;
-  else if (line.warnings) Object.assign(result, { warnings: line.warnings, isTruncated: result.isTruncated || line.is_truncated });
+  else if (line.warnings) Object.assign(result, { warnings: line.warnings, isTruncated: result.isTruncated || Boolean(line.is_truncated) });
   else if (Array.isArray(line)) result.rows.set(Symbol(), line);
   else if (line.row) result.rows.set(line.key, line.row);
   else result.rows.delete(line.key);

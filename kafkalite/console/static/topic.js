@@ -48,8 +48,9 @@ export function show(container, route) {
       "Offsets": count(info.offsets),
       "Size": size(info.bytes),
       [info.bytes === null ? "Offsets/s" : "Records/s"]: rate(info.records_per_s),
-      "Cleanup": info.cleanup_policy || "none",
+      "Cleanup": info.cleanup_policy === "" ? "none" : info.cleanup_policy,
       "Retention": info.cleanup_policy?.includes("delete") ? retention(info) : null,
+      "Hidden by an open transaction": info.uncommitted ? plural(info.uncommitted, "offset") : null,
     }, "facts"));
   });
   TABS.get(tab)[1](content, route, name, () => {
@@ -218,6 +219,6 @@ function showScheduled(container, route, name) {
       ["Partition", (one) => String(one.partition), "number partition"],
       ["Key", (one) => rendered(one.key), "key"],
       ["Value", (one) => rendered(one.value), "value"],
-    ], rows)) : empty("No records are scheduled. Those that are sent with a delay wait here until they are due."),
+    ], rows)) : empty("No records are scheduled. A kafkalite store keeps those that are sent with a delay until they are due."),
     total > rows.length && note(`Showing the ${count(rows.length)} of ${count(total)} that are due first.`)));
 }

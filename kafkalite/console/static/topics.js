@@ -6,7 +6,7 @@ import { count, rate, size } from "./format.js";
 import { listing } from "./listing.js";
 import * as topic from "./topic.js";
 
-const RETENTIONS = [["", "default"], [3600000, "1 hour"], [86400000, "1 day"], [604800000, "7 days"], [2592000000, "30 days"], [-1, "forever"]];
+const RETENTIONS = [["", "forever"], [3600000, "1 hour"], [86400000, "1 day"], [604800000, "7 days"], [2592000000, "30 days"]];
 const POLICIES = [["", "default"], ["compact", "compact"], ["compact,delete", "compact and delete"]];
 
 export function show(container, route) {

@@ -1,7 +1,9 @@
 """The console's API. `tests/system/console` drives the page itself."""
 
+import itertools
 import json
 import re
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,10 +13,12 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.console import live
+from kafkalite.console.activity import Sample, Sampler
 from kafkalite.console.app import STATIC
 from kafkalite.formats.records.dead_letter import letter_headers
 from tests.conftest import OpenStore
 from tests.default.console.kit import ORIGIN, TOKEN, Api, api_of
+from tests.kit.manual_clock import until
 
 WRITES = (
     "create_topic", "alter_topic", "add_partitions", "delete_topic", "clean", "append", "resend", "reset_offsets",
@@ -148,6 +152,27 @@ def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
         assert [one["address"] for one in api("brokers")] == [server.bootstrap]
     assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.partition_stats()))
     assert stats["journal_bytes"] == shop.stats().journal_bytes
+
+
+def test_an_outage_is_reported_and_does_not_slow_later_samples(
+    shop: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now, recovered, sample = [0.0], threading.Event(), Sampler.sample
+    calls = itertools.count(1)
+
+    def hanging(sampler: Sampler, time: float) -> Sample:
+        if next(calls) == 3:
+            now[0] += 3600
+            recovered.wait(60)
+        return sample(sampler, time)
+
+    monkeypatch.setattr(live, "monotonic", lambda: now[0])
+    monkeypatch.setattr(live, "INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr(Sampler, "sample", hanging)
+    with live.Live(shop) as sampled:
+        until(lambda: sampled.status() == {"age": 3600, "error": "The store is not responding."})
+        recovered.set()
+        until(lambda: sampled.status() == {"age": 0, "error": None})
 
 
 # Records

@@ -90,6 +90,7 @@ def test_a_search_starts_at_a_time_or_an_offset(store: kafkalite.Store) -> None:
         ((2**63 - 1).to_bytes(8), b"", [], {"text": "775807"}, ("key", str(2**63 - 1))),
         (None, b"\xff\xfetea", [], {"text": "tea"}, ("value", "��tea")),
         (None, b"tea", [], {"text": "65 61", "type": "hex"}, ("value", "74 65 61")),
+        (b'"alice"', b"tea", [], {"key": "alice", "text": "tea"}, ("value", "tea")),
         (None, b"a.c", [], {"text": "a.*"}, None),
         (b"alice", b"tea", [], {"key": "alic", "text": "tea"}, None),
     ],

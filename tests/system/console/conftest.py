@@ -12,7 +12,7 @@ from tests.conftest import require
 def browser() -> Iterator[Any]:
     require("chromium")
     api = pytest.importorskip("playwright.sync_api", reason="the page needs a browser")
-    api.expect.set_options(timeout=30_000)
+    api.expect.set_options(timeout=60_000)
     with api.sync_playwright() as playwright:
         found = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         yield found

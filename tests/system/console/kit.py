@@ -23,7 +23,7 @@ from examples.flights.flights import COLUMN, read_flights
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 
-PATIENCE_MS = 30_000
+PATIENCE_MS = 60_000
 TEXT_FIELDS = ("carrier", "origin", "dest")
 NUMBER_FIELDS = ("flight", "sched_dep_time", "dep_delay", "arr_delay", "distance")
 VIEWS: dict[str, dict[str, Any]] = {

@@ -220,18 +220,25 @@ def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
 
 @pytest.mark.full
 @pytest.mark.needs("etcd")
-def test_the_overview_shows_a_replica_that_fails(browser: Browser, tmp_path: Path) -> None:
+def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser, tmp_path: Path) -> None:
     with replicas(tmp_path) as hosts:
+        leader, addresses = hosts.leader(), dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
         with kafkalite.connect(hosts.url) as store:
             store.topic("orders", partitions=3)
-        follower = next(name for name in "abc" if name != hosts.leader())
-        with console(hosts.url) as url, page_of(browser, url + "#overview", "phone") as page:
+        with console(f"kafka://{addresses[leader]}") as url, page_of(browser, url + "#overview", "phone") as page:
+            follower = page.context.new_page()
+            follower.goto(url + "#topics/orders?follow=1")
+            follower.get_by_text("Following: 0 new records").wait_for()
             expect(page.locator("td .badge")).to_have_text(["in sync"] * 3)
-            hosts.kill(follower)
-            expect(page.locator("td .badge")).to_have_text(
-                ["offline" if one == follower else "in sync" for one in "abc"]
-            )
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+            hosts.kill(leader)
+            with kafkalite.connect(hosts.url) as store:
+                store.topic("orders").append(b"after")
+            expect(follower.locator("td.value")).to_have_text(["after"])
+            expect(page.locator("td .badge")).to_have_text(["offline" if one == leader else "in sync" for one in "abc"])
+            hosts.stop()
+            page.get_by_text("The store is not responding").wait_for()
+            page.get_by_text("Their state is unknown").wait_for()
 
 
 @pytest.mark.full

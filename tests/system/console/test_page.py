@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.backup import Uploader
 from tests.conftest import require
 from tests.kit.apache_kafka import apache_kafka
 
@@ -42,9 +43,10 @@ pytestmark = pytest.mark.full
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
 DOCUMENTED = {
-    "light": ("topics", "records", "dead-letters", "group", "reset", "sql", "overview"),
-    "dark": ("schema", "sql-bars", "queries"),
-    "phone": ("topics", "records"),
+    "file-light": ("topics", "records", "dead-letters", "group", "reset", "sql"),
+    "file-dark": ("schema", "sql-bars", "queries"),
+    "file-phone": ("topics", "records"),
+    "server-light": ("overview",),
 }
 CANCELED = sum(value["dep_delay"] is None for value in values())
 
@@ -74,7 +76,7 @@ class Site:
 
     def picture(self, page: Page, name: str) -> None:
         self.check_layout(page)
-        is_documented = self.backend == "file" and name in DOCUMENTED[self.view]
+        is_documented = name in DOCUMENTED.get(f"{self.backend}-{self.view}", ())
         path = self.pictures / f"{self.backend}-{self.view}-{name}.png"
         if is_documented and os.environ.get("REWRITE"):
             path = IMAGES / f"console-{'phone-' * (self.view == 'phone')}{name}.png"
@@ -94,6 +96,7 @@ def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pyt
         store = stack.enter_context(kafkalite.connect(target))
         fill(store, can_schedule=backend != "kafka")
         if backend == "server":
+            stack.enter_context(Uploader(store, (directory / "backup").as_uri()))
             target = f"kafka://{stack.enter_context(kafkalite.serve(store, port=0)).bootstrap}"
         stack.enter_context(departing(store))
         yield Site(browser, stack.enter_context(console(target, "--write")), store, backend, view, directory)
@@ -238,6 +241,12 @@ def test_a_topic_is_created_and_written(site: Site) -> None:
         assert [(one.partition, *one[4:]) for one in gates.read()] == [
             (1, b"N14228", b'{"gate": "C71"}', (("source", b"tower"),))
         ]
+        click(page, "Append record")
+        enter(page, Key="N14228", Value_format="null (tombstone)")
+        click(page, "Append")
+        page.get_by_text("this deletes the key N14228").wait_for()
+        click(page, "Append tombstone")
+        page.get_by_text("2 records.").wait_for()
 
 
 def test_a_topic_is_altered(site: Site) -> None:
@@ -418,7 +427,7 @@ def test_the_overview(site: Site) -> None:
         if site.backend == "kafka":
             page.get_by_text("does not report its disk usage").wait_for()
         else:
-            page.get_by_text("There is no continuous backup").wait_for()
+            page.get_by_text("There is no continuous backup" if site.backend == "file" else "Not uploaded").wait_for()
             page.get_by_text("The file system has").wait_for()
             expect(page.locator("tbody a").first).to_have_text("flights")
         page.get_by_text("opened the store's files" if site.backend == "file" else "only one broker").wait_for()
@@ -460,6 +469,32 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
             site.check_layout(page)
         run_query(page, "SELECT nothing FROM flights")
         page.get_by_role("alert").get_by_text("nothing").wait_for()
+
+
+def test_the_default_plot_fits_the_result(site: Site) -> None:
+    window = "count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) GROUP BY origin EMIT"
+    with site.open("#sql") as page:
+        for query, legend in {
+            f"SELECT origin, {window} CHANGES": "window_start EWR JFK LGA",
+            f"SELECT origin, WINDOWSTART, {window} CHANGES": "WINDOWSTART EWR JFK LGA",
+            f"SELECT origin, {window} FINAL": "window_start EWR JFK LGA",
+            "SELECT 2013 AS year, day(_timestamp) AS day, count(*) AS n FROM flights GROUP BY ALL": "day n",
+            "SELECT hour(_timestamp) AS hour, origin, avg(distance) AS a, count(*) AS n FROM flights GROUP BY ALL": (
+                "hour EWR JFK LGA"
+            ),
+            "SELECT day(_timestamp) AS day, _partition, count(*) FROM flights GROUP BY ALL": "day 0 1 2 3 4 5 6 7",
+        }.items():
+            run_query(page, query)
+            expect(page.locator(".chart:visible .u-label")).to_have_text(legend.split(), ignore_case=True)
+            site.check_layout(page)
+        run_query(page, "SELECT flight, count(*) AS n FROM flights GROUP BY ALL ORDER BY n DESC, flight LIMIT 9")
+        counts = Counter(value["flight"] for value in values())
+        top = sorted(counts, key=lambda one: (-counts[one], one))[:9]
+        expect(page.locator(".bars [role=rowheader]")).to_have_text([str(one) for one in top])
+        run_query(page, "SELECT origin, carrier, count(*) AS n FROM flights GROUP BY ALL ORDER BY ALL")
+        pairs = sorted({(value["origin"], value["carrier"]) for value in values()})
+        expect(page.locator(".bars [role=rowheader]:nth-child(2)")).to_have_text([carrier for _, carrier in pairs])
+        site.picture(page, "sql-groups")
 
 
 def test_a_live_result_updates_in_place(site: Site) -> None:
