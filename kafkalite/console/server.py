@@ -1,6 +1,7 @@
 """Runs the console on this machine until Ctrl-C."""
 
 import logging
+import mimetypes
 import secrets
 import socket
 from collections.abc import Callable
@@ -37,6 +38,7 @@ def serve(
         OSError: The port is in use.
         KeyboardInterrupt: The console was stopped.
     """
+    mimetypes.add_type("text/javascript", ".js")  # on Windows, the registry may name a type that browsers refuse
     token = secrets.token_urlsafe()
     with socket.create_server((HOSTS[0], port)) as listener:
         console = app(store, target, token, write=write, config=config)

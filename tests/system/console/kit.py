@@ -142,8 +142,8 @@ def departing(store: kafkalite.Store) -> Iterator[None]:
                 return
 
     def read() -> None:
-        with store.consumer_group("departure-board", ["departures"]) as group:
-            while not ending.is_set():
+        with store.consumer_group("departure-board", ["departures"], max_poll_records=90) as group:
+            while not ending.wait(1):
                 group.poll(timeout=0.2)
 
     threads = [threading.Thread(target=each) for each in (write, read)]
