@@ -1,5 +1,6 @@
 """KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
 
+import contextlib
 import ctypes
 import re
 import struct
@@ -165,12 +166,16 @@ class KafkaCluster:
     def reach(self) -> None:
         """Wait for the first response. Raises `KafkaTimeoutError` or `AuthenticationError`."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
-        deadline = Deadline(seconds)
+        deadline, retry = Deadline(seconds), Deadline(FIRST_TRY_SECONDS)
         future = self.admin.describe_cluster(request_timeout=seconds)
         while not future.done() and not deadline.passed():
             self.admin.poll(POLL_SECONDS)
             if self._connection_error is not None and _is_refusal(self._connection_error):
                 raise failure(self._connection_error, f"{self.name} refuses the connection")
+            if retry.passed():  # during a failover, the request waits for the old leader until metadata is refreshed
+                with contextlib.suppress(KafkaException):
+                    self.admin.list_topics(timeout=min(FIRST_TRY_SECONDS / 4, max(deadline.left(), POLL_SECONDS)))
+                retry = Deadline(FIRST_TRY_SECONDS / 2)
         if not future.done() or future.exception() is not None:
             if self._connection_error is None:  # if this process was paused, the reason may have arrived since
                 self.admin.poll(POLL_SECONDS)

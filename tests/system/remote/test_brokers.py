@@ -124,3 +124,19 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
         last.close()
         until(lambda: not store.brokers()[2].is_online and not store.brokers()[2].in_sync_count)
         assert store.brokers() == described(online=2)
+
+
+@pytest.mark.full
+@pytest.mark.needs("etcd")
+def test_clients_start_while_the_leader_is_replaced(tmp_path: Path) -> None:
+    """One connects during the failover, and one knows only the old leader's address."""
+    with replicas(tmp_path) as hosts:
+        addresses = dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
+        for count in range(1, 7):
+            leader = hosts.leader()
+            with kafkalite.connect(f"kafka://{addresses[leader]}") as earlier:
+                hosts.kill(leader)
+                with kafkalite.connect(hosts.url) as store:
+                    store.topic("t").append(b"x")
+                assert len(list(earlier.topic("t").read())) == count
+            hosts.start()
