@@ -129,14 +129,18 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
 @pytest.mark.full
 @pytest.mark.needs("etcd")
 def test_clients_start_while_the_leader_is_replaced(tmp_path: Path) -> None:
-    """One connects during the failover, and one knows only the old leader's address."""
-    with replicas(tmp_path) as hosts:
+    """Some connect during the failover, and one knows only the old leader's address."""
+
+    def append(url: str) -> None:
+        with kafkalite.connect(url) as store:
+            store.topic("t").append(b"x")
+
+    with replicas(tmp_path) as hosts, ThreadPoolExecutor(8) as threads:
         addresses = dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
-        for count in range(1, 7):
+        for count in range(1, 5):
             leader = hosts.leader()
             with kafkalite.connect(f"kafka://{addresses[leader]}") as earlier:
                 hosts.kill(leader)
-                with kafkalite.connect(hosts.url) as store:
-                    store.topic("t").append(b"x")
-                assert len(list(earlier.topic("t").read())) == count
+                list(threads.map(append, [hosts.url] * 8))  # each starts with a random broker
+                assert len(list(earlier.topic("t").read())) == 8 * count
             hosts.start()
