@@ -113,6 +113,7 @@ def dead_letters(store: Store, topic: str) -> Iterator[DeadLetter]:
     Raises:
         UnknownTopicError: The topic does not exist.
         ConfigError: The topic `TOPIC.skipped` is used for something else.
+        InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         OffsetOutOfRangeError: During iteration, unread letters were removed.
     """
     return map(_letter, _Backlog(store, store.topic(topic, create=False)).records())
@@ -148,6 +149,7 @@ def resend(
         UnknownTopicError: The dead letter topic or a destination does not exist.
         ConfigError: A selected letter has no source topic and `to` is `None`, a destination is the dead letter topic
             itself or `TOPIC.skipped`, or that topic is used for something else.
+        InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         RecordTooLargeError: A letter exceeds its destination's `max_message_bytes`.
         InvalidRecordError: A letter for a compacted topic has no key.
         GroupNotEmptyError: Another member of `resend-TOPIC` holds letters, and committed nothing for 120 seconds.

@@ -21,8 +21,8 @@ class Row(tuple[Any, ...]):
     Attributes:
         columns: The column names.
         key: In a streaming query with groups or over a table, the row's identity: a later row with the same key
-            replaces it. With a window, it is a JSON array that ends with the window's start in milliseconds. In other
-            queries it is `None`.
+            replaces it. With a window, it is JSON: the window's start in milliseconds, or with GROUP BY an array that
+            ends with it. In other queries it is `None`.
         deleted: Whether this is a retraction: the row with this key has left the result. Only the columns that identify
             the row have values.
     """

@@ -34,7 +34,7 @@ MAX_INDENTED_BYTES: Final = 32 << 20
 
 Kind = Literal["auto", "text", "json", "int", "msgpack", "hex"]
 
-_ESCAPES: Final = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
+_ESCAPES: Final = re.compile(r"\\[\\/]|(?:\\u[0-9a-fA-F]{4})+")
 _DECODING_ERRORS: Final = (kafkalite.DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError)
 _BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
@@ -119,13 +119,15 @@ def _indented(data: bytes) -> str:
 
 
 def _unescaped(text: str) -> str:
-    """Replace JSON's escapes of printable non-ASCII characters by those characters."""
+    """Replace JSON's escapes of slashes and of printable non-ASCII characters by those characters."""
 
     def replace(escapes: re.Match[str]) -> str:
         characters: str = json.loads(f'"{escapes[0]}"')
-        return characters if characters.isprintable() and min(characters) > "\x7f" else escapes[0]
+        return (
+            characters if characters == "/" or (characters.isprintable() and min(characters) > "\x7f") else escapes[0]
+        )
 
-    return _ESCAPES.sub(replace, text) if "\\u" in text else text
+    return _ESCAPES.sub(replace, text) if "\\" in text else text
 
 
 def full_text(data: bytes | None, kind: str, *, pretty: bool = False) -> dict[str, Any]:

@@ -30,7 +30,6 @@ from typing import Any, Final
 import kafkalite
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.formats.row_text import as_text
-from kafkalite.formats.tables.declared import TOPIC
 from kafkalite.model import utc_time
 
 MAX_ROWS: Final = 1000
@@ -43,6 +42,8 @@ EXIT_SECONDS: Final = 0.5
 MAX_EXACT_INTEGER: Final = 2**53
 """JavaScript represents integers exactly up to this value."""
 MAX_LINE_BYTES: Final = 1 << 26
+CATALOG_TOPIC: Final = "_sql"
+"""The topic of persistent queries. The module that defines its name needs the extra `sql`."""
 NOT_CODE: Final = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 WINDOW_CLAUSE: Final = re.compile(r"\bWINDOW\s+(TUMBLING|HOPPING)\s*\(", re.IGNORECASE)
 WINDOW_COLUMN: Final = re.compile(r"\bwindow_?(start|end)\b", re.IGNORECASE)
@@ -70,7 +71,7 @@ class PersistentQueries:
 
     def _all(self) -> list[Row]:
         try:
-            self._store.topic(TOPIC, create=False)
+            self._store.topic(CATALOG_TOPIC, create=False)
         except kafkalite.UnknownTopicError:  # which needs no DuckDB
             return []
         result = self._store.sql("SHOW QUERIES")
@@ -200,7 +201,7 @@ def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
         if is_truncated := count == MAX_ROWS and not result.is_endless:
             break
         key = row.key
-        values = (key and utc_time(json.loads(key)[-1]), *row) if adds_window else row
+        values = (key and _window_start(key), *row) if adds_window else row
         if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, values, strict=True)]):
             kinds = known
             _print({"kinds": kinds})
@@ -209,6 +210,11 @@ def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
         if result.is_endless and warning_count < (warning_count := len(result.warnings)):
             _print({"warnings": result.warnings})
     _print({"is_truncated": is_truncated, "warnings": result.warnings})
+
+
+def _window_start(key: bytes) -> date:
+    group = json.loads(key)
+    return utc_time(group[-1] if isinstance(group, list) else group)
 
 
 def _kind(value: object) -> str | None:

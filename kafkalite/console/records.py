@@ -58,14 +58,22 @@ class Records:
 
     def search(
         self, topic: str, selection: Selection, cursor: Cursor | None = None, topic_id: str | None = None,
-        limit: Limit = MAX_RECORDS, *, follow: bool = False,
+        limit: Limit = MAX_RECORDS, *, follow: bool = False, skip: bool = False,
     ) -> Row:  # fmt: skip
-        """Search from the start position, or from the cursor of the previous response. Following starts at the end."""
+        """Search from the start position, or from the cursor of the previous response. Following starts at the end.
+
+        With `skip`, the search jumps to the last records of each partition.
+        """
         handle, wanted = open_topic(self._store, topic, topic_id), self._filter(selection)
         if cursor is None:
             cursor = search.start(handle, "newest" if follow else selection.start, selection.at, selection.partition)
         elif follow and selection.partition is None and len(cursor) < handle.partition_count:
             cursor = handle.beginning_offsets() | cursor
+        skipped = 0
+        if skip and cursor:
+            ends, kept, before = handle.end_offsets(), 1 + MAX_RECORDS // len(cursor), sum(cursor.values())
+            cursor = {number: max(offset, ends.get(number, 0) - kept) for number, offset in cursor.items()}
+            skipped = sum(cursor.values()) - before
         fields: dict[str, None] = {}
         sampled = iter(range(SAMPLED_RECORDS))
 
@@ -78,7 +86,7 @@ class Records:
 
         backward = selection.start == "newest" and not follow
         result = search.search(handle, cursor, wanted.matches, describe, limit, backward=backward)
-        return result._asdict() | {"fields": list(fields)[:MAX_FIELDS], "topic_id": handle.topic_id}
+        return result._asdict() | {"fields": list(fields)[:MAX_FIELDS], "skipped": skipped, "topic_id": handle.topic_id}
 
     def record(self, topic: str, partition: int, offset: int, selection: Selection) -> Row:
         """Return one record with its headers. Of a long key or value, return the part around the search hit."""

@@ -21,7 +21,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 import kafkalite
-from kafkalite.console.display import render, searchable_text
+from kafkalite.console.display import full_text, render, searchable_text
 from kafkalite.console.listing import Row
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
@@ -78,6 +78,7 @@ class Filter:
         self.type = type
         self._keys = (key, json.dumps(key, ensure_ascii=False)) if key else ()
         self._schemas = schemas
+        self._is_hex = re.fullmatch(r"[0-9a-f]{2}( [0-9a-f]{2})+", text.lower()) is not None
         compact = text.lower().replace('": ', '":')
         self._needles = {text.lower(), compact, compact.replace('":', '": ')} - {""}
         self._pattern = re.compile("|".join(map(re.escape, sorted(self._needles, key=len))), re.IGNORECASE)
@@ -108,6 +109,9 @@ class Filter:
 
     def _parts(self, key: bytes | None, value: bytes | None, record: RawRecord) -> list[tuple[str, str]]:
         parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, "auto"))]
+        if self._is_hex:  # binary data is displayed as hexadecimal, but is otherwise searched for the text in it
+            shown = {"value": full_text(value, self.type), "key": full_text(key, "auto")}
+            parts += [(name, one["text"]) for name, one in shown.items() if one["type"] == "hex"]
         return parts + [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
 
     def position_in(self, text: str) -> int | None:

@@ -21,7 +21,7 @@ const colorName = (index) => `--series-${(index % COLORS) + 1}`;
 const context = Object.assign(document.createElement("canvas").getContext("2d"), { font: FONT });
 const widthOf = (labels) => Math.max(0, ...labels.map((label) => context.measureText(label ?? "").width));
 
-const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 15 });
+const exactFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 15, useGrouping: "min2" });
 const roundedFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 4, maximumFractionDigits: 2, roundingPriority: "morePrecision" });
 const isExtreme = (value) => value !== 0 && (Math.abs(value) >= 1e15 || Math.abs(value) < 1e-6);
 const tickLabel = (value) => (isExtreme(value) ? Number(value.toPrecision(12)).toExponential() : exactFormat.format(value || 0));

@@ -81,9 +81,10 @@ export class Plot {
 
   #plot(x, y, series) {
     const { columns, kinds } = this;
-    const groups = Map.groupBy(this.rows, (row) => (series === NONE ? columns[y] : String(row[series])));
-    const names = [...groups.keys()].sort((a, b) => groups.get(b).length - groups.get(a).length || compare(a, b)).slice(0, MAX_SERIES).sort(compare);
-    const notes = groups.size > names.length ? [`Showing ${names.length} of ${count(groups.size)} series.`] : [];
+    const groups = Map.groupBy(this.rows, (row) => (series === NONE ? columns[y] : textOf(row[series])));
+    const totals = new Map([...groups].map(([name, rows]) => [name, rows.reduce((sum, row) => sum + Math.abs(number(row[y])), 0)]));
+    const names = [...groups.keys()].sort((a, b) => totals.get(b) - totals.get(a) || compare(a, b)).slice(0, MAX_SERIES).sort(compare);
+    const notes = groups.size > names.length ? [`Showing the largest ${names.length} of ${count(groups.size)} series.`] : [];
     const axes = { x: columns[x], y: columns[y] };
     const position = kinds[x] === "time" ? time : number;
     const positions = this.rows.map((row) => position(row[x]));
@@ -91,8 +92,8 @@ export class Plot {
     const isBars = !["number", "time"].includes(kinds[x]) || !hasScale(positions) || isRanking;
     [this.chart.element.hidden, this.#bars.hidden] = [isBars, !isBars];
     if (isBars) {
-      const order = new Map([...new Set(this.rows.map((row) => String(row[x])))].map((label, index) => [label, index]));
-      const bars = names.flatMap((name, index) => groups.get(name).map((row) => [String(row[x]), index, number(row[y])]));
+      const order = new Map([...new Set(this.rows.map((row) => textOf(row[x])))].map((label, index) => [label, index]));
+      const bars = names.flatMap((name, index) => groups.get(name).map((row) => [textOf(row[x]), index, number(row[y])]));
       bars.sort(([a], [b]) => order.get(a) - order.get(b));
       if (bars.length > MAX_BARS) notes.push(`Showing the first ${MAX_BARS} of ${count(bars.length)} bars.`);
       patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, { ...axes, series: columns[series] }));
@@ -113,6 +114,8 @@ function hasScale(positions) {
   const [low, high] = [Math.min(...known), Math.max(...known)];
   return known.length > 0 && (high - low || 1) > Math.max(-low, high) * 1e-12;
 }
+
+const textOf = (value) => String(value ?? "(null)");
 
 const compare = new Intl.Collator("en", { numeric: true }).compare;
 

@@ -9,6 +9,7 @@ import { showError } from "./route.js";
 const PAGE = 100;
 const MAX_FOLLOWED_ROWS = 200;
 const MAX_ROWS = 1000;
+const MAX_BEHIND = 5000; // offsets by which following may lag before it skips records that nobody could read anyway
 const FOLLOW_MS = 500;
 const STARTS = [["newest", "newest first"], ["oldest", "oldest first"], ["offset", "an offset"], ["time", "a time (UTC)"]];
 const TYPES = [["auto", "auto-detect"], ["json", "JSON"], ["text", "text"], ["int", "64-bit integer"], ["msgpack", "MessagePack"], ["hex", "hexadecimal"]];
@@ -50,7 +51,7 @@ export function showRecords(container, route, topic, onDeadLetter) {
     if (!isContinuing) {
       const selection = { ...filters.selection(), columns: route.params.getAll("column") };
       const columns = columnsOf(selection);
-      visit = { selection, columns, cursor: null, topicId: null, searched: 0, remaining: 0, found: 0, isFollowing: task === follow, table: table(columns, []) };
+      visit = { selection, columns, cursor: null, topicId: null, searched: 0, remaining: 0, skipped: 0, found: 0, isFollowing: task === follow, table: table(columns, []) };
       fill(results, visit.table);
     }
     route.set({ follow: visit.isFollowing && "1" });
@@ -76,22 +77,23 @@ export function showRecords(container, route, topic, onDeadLetter) {
   }
 
   function showStatus(prefix) {
-    const { found, searched, remaining, selection, isFollowing } = visit;
+    const { found, searched, remaining, skipped, selection, isFollowing } = visit;
     const shown = visit.table.querySelector("tbody").rows.length;
     const isFiltered = Boolean(selection.key || selection.text);
     const part = remaining ? `${Math.floor((100 * searched) / (searched + remaining))} % of ${count(searched + remaining)}` : `all ${count(searched)}`;
     const progress = isFollowing ? remaining > PAGE && `${count(remaining)} offsets behind` : isFiltered && `searched ${part} offsets`;
     const noun = isFiltered ? ["match", "matches"] : [isFollowing ? "new record" : "record"];
-    status.textContent = `${prefix}${[plural(found, ...noun), shown < found && `the last ${count(shown)} shown`, progress].filter(Boolean).join(", ")}.`;
+    status.textContent = `${prefix}${[plural(found, ...noun), shown < found && `the last ${count(shown)} shown`, skipped && `${count(skipped)} offsets skipped to keep up`, progress].filter(Boolean).join(", ")}.`;
   }
 
   // Requests the next matches. Each request takes about a second at most, so progress can be shown.
-  async function advance(signal, limit) {
+  async function advance(signal, limit, skip = false) {
     const { selection, cursor, topicId, isFollowing } = visit;
-    const result = await request("search", { topic, selection, cursor, topic_id: topicId, limit, follow: isFollowing }, signal);
+    const result = await request("search", { topic, selection, cursor, topic_id: topicId, limit, follow: isFollowing, skip }, signal);
     signal.throwIfAborted();
     Object.assign(visit, { cursor: result.cursor, topicId: result.topic_id, remaining: result.remaining });
     visit.searched += result.searched;
+    visit.skipped += result.skipped;
     visit.found += result.records.length;
     chooser.offer(result.fields);
     if (result.records.some((one) => one.is_dead_letter)) onDeadLetter();
@@ -100,6 +102,7 @@ export function showRecords(container, route, topic, onDeadLetter) {
     if (isFollowing) body.prepend(...rows.reverse());
     else body.append(...rows);
     while (body.rows.length > (isFollowing ? MAX_FOLLOWED_ROWS : MAX_ROWS)) body.deleteRow(isFollowing ? -1 : 0);
+    return rows.length;
   }
 
   async function search(signal) {
@@ -111,8 +114,8 @@ export function showRecords(container, route, topic, onDeadLetter) {
   }
 
   async function follow(signal) {
-    for (;;) {
-      await advance(signal, PAGE);
+    for (let isFlooded = false; ;) {
+      isFlooded = await advance(signal, PAGE, isFlooded) === PAGE && visit.remaining > MAX_BEHIND;
       showStatus("Following: ");
       await sleep(visit.remaining ? 0 : FOLLOW_MS);
       signal.throwIfAborted();

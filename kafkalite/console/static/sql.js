@@ -77,6 +77,7 @@ export function show(container, route) {
           if (line.needs_confirmation) return await confirmChange(query);
           receive(result, line);
         }
+        trim(result);
         timer ??= setTimeout(draw, redrawMs);
       }
       halt("");
@@ -139,10 +140,16 @@ function receive(result, line) {
   else if (line.row) result.rows.set(line.key, line.row);
   else result.rows.delete(line.key);
   result.hasKeys ||= "key" in line;
-  if (result.rows.size > MAX_ROWS) {
-    result.rows.delete(result.rows.keys().next().value);
-    result.isTruncated = true;
-  }
+}
+
+// Keeps the latest rows. Windows arrive in no particular order, so they are compared by their time.
+function trim(result) {
+  if (result.rows.size <= MAX_ROWS) return;
+  const time = result.columns.findIndex((name, index) => result.kinds[index] === "time" || /^window(start|end)$/i.test(name));
+  const rows = [...result.rows];
+  if (result.hasKeys && time >= 0) rows.sort(([, a], [, b]) => (a[time] > b[time]) - (a[time] < b[time]));
+  for (const [key] of rows.slice(0, -MAX_ROWS)) result.rows.delete(key);
+  result.isTruncated = true;
 }
 
 function summaryOf({ rows, isTruncated, isEndless }) {

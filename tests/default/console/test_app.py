@@ -211,6 +211,12 @@ def test_following_finds_records_in_new_partitions(api: Api, shop: kafkalite.Sto
     assert (first["records"], [one["value"]["text"] for one in second["records"]]) == ([], ["cake"])
 
 
+def test_following_says_how_much_it_skips(api: Api, shop: kafkalite.Store) -> None:
+    shop.topic("orders").append_many([b""] * 998)
+    result = api("search", topic="orders", selection={}, cursor={0: 0}, follow=True, skip=True)
+    assert result["skipped"] == result["records"][0]["offset"] > 800
+
+
 def test_bytes_and_tombstones_are_appended(api: Api, shop: kafkalite.Store) -> None:
     api("append", topic="orders", key=["hex", "00 ff"], value=["null", "ignored"], headers=[["a", "1"], ["a", ""]])
     api("append", topic="orders", key=["null", ""], value=["json", " 1.10 "], headers=[])

@@ -91,6 +91,8 @@ def test_a_search_starts_at_a_time_or_an_offset(store: kafkalite.Store) -> None:
         (None, b"\xff\xfetea", [], {"text": "tea"}, ("value", "��tea")),
         (None, b"tea", [], {"text": "65 61", "type": "hex"}, ("value", "74 65 61")),
         (b'"alice"', b"tea", [], {"key": "alice", "text": "tea"}, ("value", "tea")),
+        (None, b"\xff\xfeab", [], {"text": "FF FE"}, ("value", "ff fe 61 62")),
+        (None, rb'["a\/b\\/"]', [], {"text": "a/b"}, ("value", r'["a/b\\/"]')),
         (None, b"a.c", [], {"text": "a.*"}, None),
         (b"alice", b"tea", [], {"key": "alic", "text": "tea"}, None),
     ],

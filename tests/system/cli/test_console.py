@@ -31,3 +31,9 @@ def test_without_its_extra_it_says_how_to_install_it(orders: Path, run: Run, mon
     result = run("console", orders)
     assert result.exit_code == 1
     assert "pip install '.[console]'" in result.stderr
+
+
+def test_it_needs_no_other_extra() -> None:
+    absent = "pyarrow", "duckdb", "confluent_kafka", "fastavro", "google", "jsonschema_rs", "crc32c", "obstore"
+    code = f"import sys; sys.modules.update(dict.fromkeys({absent})); import kafkalite.console.server"
+    subprocess.run([sys.executable, "-c", code], check=True)

@@ -17,8 +17,10 @@ import pytest
 
 import kafkalite
 from kafkalite.backup import Uploader
+from kafkalite.model import utc_time
 from tests.conftest import require
 from tests.kit.apache_kafka import apache_kafka
+from tests.kit.manual_clock import until
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
@@ -121,7 +123,7 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         click(page, "Load more")
         page.get_by_text("200 records.").wait_for()
         newest = page.locator("td.time").all_inner_texts()
-        assert newest == [kafkalite.model.utc_time(one[2]).strftime("%F %T.000") for one in flights()[:-201:-1]]
+        assert newest == [utc_time(one[2]).strftime("%F %T.000") for one in flights()[:-201:-1]]
         enter(page, Text='"dest": "hnl"')
         page.keyboard.press("Enter")
         page.get_by_text(f"{len(to_honolulu)} matches, searched all").wait_for()
@@ -478,6 +480,8 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
             f"SELECT origin, {window} CHANGES": "window_start EWR JFK LGA",
             f"SELECT origin, WINDOWSTART, {window} CHANGES": "WINDOWSTART EWR JFK LGA",
             f"SELECT origin, {window} FINAL": "window_start EWR JFK LGA",
+            "SELECT count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) EMIT CHANGES": "window_start n",
+            "SELECT * FROM flights": "_timestamp distance",
             "SELECT 2013 AS year, day(_timestamp) AS day, count(*) AS n FROM flights GROUP BY ALL": "day n",
             "SELECT hour(_timestamp) AS hour, origin, avg(distance) AS a, count(*) AS n FROM flights GROUP BY ALL": (
                 "hour EWR JFK LGA"
@@ -487,6 +491,10 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
             run_query(page, query)
             expect(page.locator(".chart:visible .u-label")).to_have_text(legend.split(), ignore_case=True)
             site.check_layout(page)
+        run_query(page, f"SELECT origin, {window.replace('1 DAY', '1 HOUR, GRACE PERIOD 40 DAYS')} CHANGES")
+        hours = sorted({(time, value["origin"]) for value, _, time in flights()})[-1000:]
+        latest = Counter(utc_time(time).isoformat(" ") for time, _ in hours)
+        until(lambda: Counter(page.locator(".result td:first-child").all_inner_texts()) == latest)
         run_query(page, "SELECT flight, count(*) AS n FROM flights GROUP BY ALL ORDER BY n DESC, flight LIMIT 9")
         counts = Counter(value["flight"] for value in values())
         top = sorted(counts, key=lambda one: (-counts[one], one))[:9]
