@@ -1,6 +1,5 @@
 """KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
 
-import contextlib
 import ctypes
 import re
 import struct
@@ -166,16 +165,7 @@ class KafkaCluster:
     def reach(self) -> None:
         """Wait for the first response. Raises `KafkaTimeoutError` or `AuthenticationError`."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
-        deadline, retry = Deadline(seconds), Deadline(FIRST_TRY_SECONDS)
-        future = self.admin.describe_cluster(request_timeout=seconds)
-        while not future.done() and not deadline.passed():
-            self.admin.poll(POLL_SECONDS)
-            if self._connection_error is not None and _is_refusal(self._connection_error):
-                raise failure(self._connection_error, f"{self.name} refuses the connection")
-            if retry.passed():  # during a failover, the request waits for the old leader until metadata is refreshed
-                with contextlib.suppress(KafkaException):
-                    self.admin.list_topics(timeout=min(FIRST_TRY_SECONDS / 4, max(deadline.left(), POLL_SECONDS)))
-                retry = Deadline(FIRST_TRY_SECONDS / 2)
+        future = self._first_response(Deadline(seconds))
         if not future.done() or future.exception() is not None:
             if self._connection_error is None:  # if this process was paused, the reason may have arrived since
                 self.admin.poll(POLL_SECONDS)
@@ -188,6 +178,27 @@ class KafkaCluster:
         self.cluster_id = str(found.cluster_id)
         if len(found.nodes) > 1:
             self._bootstrap_from([address_of(node.host, node.port) for node in found.nodes])
+
+    def _first_response(self, deadline: Deadline) -> "Future[Any]":
+        """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
+
+        During a failover, a request may fail or wait for the old leader forever, so new clients try too. The first
+        client keeps trying, in case the connection is only slow.
+        """
+        attempts = [(self.admin, self.admin.describe_cluster(request_timeout=deadline.left()))]
+        retry = Deadline(FIRST_TRY_SECONDS)
+        while not deadline.passed():
+            for admin, future in attempts:
+                if future.done() and future.exception() is None:
+                    self._admins[lifecycle.forks] = admin
+                    return future
+                admin.poll(POLL_SECONDS)
+            if self._connection_error is not None and _is_refusal(self._connection_error):
+                raise failure(self._connection_error, f"{self.name} refuses the connection")
+            if retry.passed() and deadline.left() > FIRST_TRY_SECONDS / 2:
+                admin, retry = self.client(AdminClient), Deadline(FIRST_TRY_SECONDS)
+                attempts[1:] = [(admin, admin.describe_cluster(request_timeout=deadline.left()))]
+        return attempts[0][1]
 
     def _bootstrap_from(self, brokers: list[str]) -> None:
         """Let new clients start from these brokers too, since those of the URL may be down by then."""
