@@ -62,7 +62,7 @@ from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import End
 from kafkalite.storage.replacement import locate
 from kafkalite.system import disk
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, sleep
 
 __all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
 
@@ -71,6 +71,8 @@ NEW_HOST: Final = "waits for all hosts"
 """The role that a host without etcd data reports until etcd responds; see `EtcdProcess`."""
 COPY_SECONDS: Final = 30.0
 """Seconds that a host waits for a copy before it checks its own store again."""
+REOPEN_SECONDS: Final = 5.0
+"""How long the replication port may stay in use after it was closed: a child that is starting has a copy of it."""
 REPORT_SECONDS: Final = 5.0
 """A waiting host logs the reason after this many seconds, and whenever the reason changes."""
 
@@ -123,7 +125,7 @@ class Host:
         self._is_insecure = insecure
         self._alongside = alongside or contextlib.nullcontext
         """Entered for as long as the store is open: the uploader of a continuous backup."""
-        self._is_reached = False
+        self._is_reached = self._has_listened = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
         self._urls = list(etcd)
@@ -476,10 +478,15 @@ class Host:
         """Open the replication port. Raise `ConfigError` if this host cannot be the one that `--peers` names."""
         host, port = self.members[self.name].replication
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
-            listening = socket.create_server((host, port), family=family)
-        except OSError as error:
-            raise self._misplaced(host, port, error) from None
+        deadline, listening = Deadline(REOPEN_SECONDS if self._has_listened else 0), None
+        while listening is None:
+            try:
+                listening = socket.create_server((host, port), family=family)
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE or deadline.passed():
+                    raise self._misplaced(host, port, error) from None
+                sleep(POLL_SECONDS / 10)
+        self._has_listened = True
         self._is_reached = not ip_address(listening.getsockname()[0]).is_loopback
         if not self._is_reached or self._secret is not None or self._is_insecure:
             return listening

@@ -1,6 +1,8 @@
 """System tests that extend `tests/default/replication/test_host.py`."""
 
 import contextlib
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +59,7 @@ from kafkalite.server.configs import BROKER
 from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE, NOT_COORDINATOR
 from kafkalite.storage.follower import Follower
 from tests.default.server.kit import fetch, produce, sent
+from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 from tests.kit.settings_script import GROUP, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient
@@ -309,3 +312,13 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
         found = client.call(METADATA, MetadataRequest(topics=None))
     assert {one.port for one in found.brokers} == set(hosts.ports.values()) - {hosts.ports[name]}
     assert list(found.topics[0].partitions[0].offline_replicas) == ["abc".index(name) + 1]
+
+
+def test_a_host_reopens_its_port_while_a_process_is_being_started(tmp_path: Path) -> None:
+    """Until it runs its program, a child such as etcd has a copy of every socket."""
+    host = Host(tmp_path / "a", "a", ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc"))
+    with ThreadPoolExecutor(1) as thread:
+        started = thread.submit(lambda: [subprocess.run(["true"], check=True) for _ in range(100)])
+        while not started.done():
+            host._listening().close()
+    assert len(started.result()) == 100
