@@ -21,7 +21,7 @@ HERE = Path(__file__).parent
 REAL_TIME = {"aio", "console", "registry", "remote", "server"}
 """Directories whose tests all count as marked `real_time`."""
 SLOW = {
-    "backup/test_continuous.py", "cli/test_restore.py",
+    "backup/test_continuous.py", "cli/test_restore.py", "console/test_app.py",
     "formats/records/test_batch.py", "formats/schemas/test_apis.py", "local/groups/test_assignors.py",
     "local/groups/test_state_machine_simulation.py", "registry/test_remote.py", "replication/test_node.py",
     "server/test_differential.py", "server/test_hostile.py", "server/test_rights.py", "sql/test_changes.py",

@@ -23,6 +23,8 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.system.console.kit import chart_labels, click, console, enter, follow, page_of, row, run_query
 
+pytestmark = pytest.mark.full
+
 MARKUP = "<img src=x onerror=alert(1)><b>/#?%"
 MAX_ELEMENTS = 15_000
 MAX_RESPONSE_BYTES = 2 << 20
@@ -62,7 +64,6 @@ def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
             assert page.get_by_role("button", name="Delete").count() == 0
 
 
-@pytest.mark.full
 def test_results_stay_text_and_labels_never_overlap(browser: Browser, tmp_path: Path) -> None:
     kafkalite.connect(path := tmp_path / "shop.klite").close()
     name = f'"{MARKUP * 9}"'
@@ -90,7 +91,6 @@ def test_results_stay_text_and_labels_never_overlap(browser: Browser, tmp_path: 
                     assert page.locator("main img, main b").count() == 0
 
 
-@pytest.mark.full
 def test_another_page_cannot_write_and_gets_no_token(browser: Browser, tmp_path: Path) -> None:
     """The other page is on the same host, to which a browser would send the console's cookies."""
     received = []
@@ -145,7 +145,6 @@ def bounded_page(browser: Browser, url: str) -> Iterator[Page]:
     assert (elements < MAX_ELEMENTS, max(sizes) < MAX_RESPONSE_BYTES) == (True, True)
 
 
-@pytest.mark.full
 def test_values_of_1_mib(browser: Browser, tmp_path: Path) -> None:
     size = (1 << 20) - 100
     values = [
@@ -168,7 +167,6 @@ def test_values_of_1_mib(browser: Browser, tmp_path: Path) -> None:
             page.keyboard.press("Escape")
 
 
-@pytest.mark.full
 def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
     with kafkalite.connect(path := tmp_path / "shop.klite", durability="none") as store:
         wide = store.topic("wide", partitions=10_000)
@@ -195,7 +193,6 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
         assert store.groups("readers")[0].lag == 0
 
 
-@pytest.mark.full
 def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
     with kafkalite.connect(path := tmp_path / "shop.klite", durability="none") as store:
         for number in range(100_000):
@@ -218,7 +215,6 @@ def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
         expect(page.locator("summary")).to_have_text(["topic-77777"])
 
 
-@pytest.mark.full
 @pytest.mark.needs("etcd")
 def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser, tmp_path: Path) -> None:
     with replicas(tmp_path) as hosts:
@@ -241,7 +237,6 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
             page.get_by_text("Their state is unknown").wait_for()
 
 
-@pytest.mark.full
 def test_the_overview_shows_what_a_backup_lacks(browser: Browser, tmp_path: Path) -> None:
     path, bucket = tmp_path / "shop.klite", tmp_path / "bucket"
     command = [sys.executable, "-m", "kafkalite", "backup", str(path), bucket.as_uri(), "--follow"]
