@@ -33,7 +33,6 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownTopicError,
     UnsupportedError,
-    missing_extra,
     noted_on,
 )
 from kafkalite.formats.serde import Serde, resolve, resolve_key
@@ -356,7 +355,7 @@ class Store:
         try:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
-            raise UnsupportedError(missing_extra("SQL", "sql", error)) from error
+            raise UnsupportedError(str(error)) from error  # the message names the extra
         return QueryResult(run(self, query, parameters, topics))
 
     # Users
