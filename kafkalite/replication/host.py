@@ -11,9 +11,10 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from kafkalite import config as settings_table
 from kafkalite.api.connect import connect as open_store
@@ -66,13 +67,15 @@ from kafkalite.system.clock import Deadline, sleep
 
 __all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
 
+T = TypeVar("T")
+
 MIN_HOSTS: Final = 3
 NEW_HOST: Final = "waits for all hosts"
 """The role that a host without etcd data reports until etcd responds; see `EtcdProcess`."""
 COPY_SECONDS: Final = 30.0
 """Seconds that a host waits for a copy before it checks its own store again."""
 REOPEN_SECONDS: Final = 5.0
-"""How long the replication port may stay in use after it was closed: a child that is starting has a copy of it."""
+"""How long a port may stay in use after it was closed: a child that is starting has a copy of it."""
 REPORT_SECONDS: Final = 5.0
 """A waiting host logs the reason after this many seconds, and whenever the reason changes."""
 
@@ -125,7 +128,8 @@ class Host:
         self._is_insecure = insecure
         self._alongside = alongside or contextlib.nullcontext
         """Entered for as long as the store is open: the uploader of a continuous backup."""
-        self._is_reached = self._has_listened = False
+        self._used_ports: set[int] = set()
+        self._is_reached = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
         self._urls = list(etcd)
@@ -478,15 +482,7 @@ class Host:
         """Open the replication port. Raise `ConfigError` if this host cannot be the one that `--peers` names."""
         host, port = self.members[self.name].replication
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        deadline, listening = Deadline(REOPEN_SECONDS if self._has_listened else 0), None
-        while listening is None:
-            try:
-                listening = socket.create_server((host, port), family=family)
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE or deadline.passed():
-                    raise self._misplaced(host, port, error) from None
-                sleep(POLL_SECONDS / 10)
-        self._has_listened = True
+        listening = self._open_port(host, port, lambda: socket.create_server((host, port), family=family))
         self._is_reached = not ip_address(listening.getsockname()[0]).is_loopback
         if not self._is_reached or self._secret is not None or self._is_insecure:
             return listening
@@ -496,6 +492,20 @@ class Host:
             "cluster secret`, copy it to all hosts, and start them with --secret FILE. On a trusted network, "
             "--insecure with an existing --etcd works too"
         )
+
+    def _open_port(self, host: str, port: int, listen: Callable[[], T]) -> T:
+        """Call `listen`, and wait if this host has only just closed the port. Raises `ConfigError`."""
+        deadline = Deadline(REOPEN_SECONDS if port in self._used_ports else 0)
+        while True:
+            try:
+                listener = listen()
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE or deadline.passed():
+                    raise self._misplaced(host, port, error) from None
+                sleep(POLL_SECONDS / 10)
+            else:
+                self._used_ports.add(port)
+                return listener
 
     def _misplaced(self, host: str, port: int, error: OSError) -> ConfigError:
         if error.errno == errno.EADDRINUSE:
@@ -550,14 +560,11 @@ class Host:
             is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, lambda: _online(node)
         )
         tls = None if self._secret is None else self._secret.for_clients
-        try:
-            server = Server(
-                store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,
-                on_start=self._probe.attach,
-            )  # fmt: skip
-        except OSError as error:
-            raise self._misplaced(me.host, me.port, error) from None
-        with server:
+        start = partial(
+            Server, store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,
+            on_start=self._probe.attach,
+        )  # fmt: skip
+        with self._open_port(me.host, me.port, start):
             node.changed.wait()
             node.answer = None
 
