@@ -146,5 +146,5 @@ def query_runner_class() -> "type[QueryRunner]":
     try:
         from kafkalite.sql import QueryRunner  # noqa: PLC0415  (it needs the extra)
     except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("SQL", "sql", error)) from error
+        raise CommandFailedError(str(error)) from error  # the message names the extra
     return QueryRunner

@@ -87,7 +87,7 @@ class Groups:
             if topic in (None, one.topic) and partition in (None, one.partition):
                 by_topic[one.topic].append(one)
         if not by_topic:
-            where = ("" if topic is None else f" of topic {topic!r}") + ("" if partition is None else f" {partition}")
+            where = ("" if partition is None else f" {partition}") + ("" if topic is None else f" of topic {topic!r}")
             raise ValueError(f"group {group!r} reads no partition{where}: choose one that its page lists")
         rows = []
         for name, partitions in by_topic.items():

@@ -48,6 +48,8 @@ export const code = (text) => h("code", {}, text);
 export const badge = (text, tone = "") => h("span", { className: `badge ${tone}` }, text);
 export const button = (text, onclick, className = "") => h("button", { type: "button", onclick, className }, text);
 export const input = (properties = {}) => h("input", { autocomplete: "off", spellcheck: false, ...properties });
+// A time in UTC, by default an hour ago.
+export const timeInput = (value) => input({ type: "datetime-local", step: 1, value: value || new Date(Date.now() - 3600000).toISOString().slice(0, 16) });
 export const checkbox = (label, properties) => h("label", { className: "check" }, h("input", { type: "checkbox", ...properties }), label);
 
 // A control with a visible label. The label is also its accessible name, which would otherwise include a select's options.

@@ -2,7 +2,7 @@
 import { request } from "./api.js";
 import { Chart } from "./chart.js";
 import { ask, facts, notify } from "./dialog.js";
-import { badge, button, field, h, heading, href, input, link, note, panel, patch, select, table, tiles } from "./dom.js";
+import { badge, button, field, h, heading, href, input, link, note, panel, patch, select, table, tiles, timeInput } from "./dom.js";
 import { count, names, plural, rate } from "./format.js";
 import { listing } from "./listing.js";
 
@@ -105,7 +105,7 @@ function reset(route, group, info) {
   const topic = select([["", "all topics"], ...info.topics.map((name) => [name, name])]);
   const partition = input({ type: "number", min: 0, placeholder: "all" });
   const values = {
-    time: field("Time", input({ type: "datetime-local", step: 1, value: new Date(Date.now() - 3600000).toISOString().slice(0, 16) })),
+    time: field("Time", timeInput()),
     offset: field("Offset", input({ inputMode: "numeric", value: "0" })),
     shift: field("Shift by (negative to go back)", input({ value: "-1" })),
   };

@@ -16,7 +16,7 @@ function number(value) {
 }
 
 function time(value) {
-  if (typeof value === "number") return value / 1000;
+  if (typeof value === "number") return value / 1000; // WINDOWSTART or WINDOWEND
   if (typeof value !== "string" || !/^\d{4}-\d\d-\d\d([ T]|$)/.test(value)) return null;
   const text = value.replace(" ", "T");
   const milliseconds = Date.parse(/T.*([+-]|Z)|^.{10}$/.test(text) ? text : `${text}Z`);
@@ -37,8 +37,7 @@ export class Plot {
   }
 
   // The kind of a column is "number", "time", "label", or null if it has no values.
-  draw(columns, givenKinds, rows) {
-    const kinds = givenKinds.map((kind, index) => (/^window(start|end)$/i.test(columns[index]) ? "time" : kind)); // milliseconds
+  draw(columns, kinds, rows) {
     Object.assign(this, { columns, kinds, rows });
     const numbers = this.#columnsOf("number");
     this.element.hidden = !rows.length || !numbers.length || kinds.filter(Boolean).length < 2;

@@ -1,7 +1,7 @@
 // The records of a topic: search from a position, follow, open one, and append.
 import { request, requestBlob, sleep } from "./api.js";
 import { ask, copyButton, notify, openDialog } from "./dialog.js";
-import { badge, button, checkbox, empty, field, fill, h, input, note, panel, select, table, tableRow } from "./dom.js";
+import { badge, button, checkbox, empty, field, fill, h, input, note, panel, select, table, tableRow, timeInput } from "./dom.js";
 import { count, formatTime, plural, size } from "./format.js";
 import { highlight, patternOf, rendered } from "./highlight.js";
 import { showError } from "./route.js";
@@ -130,7 +130,7 @@ function filterForm(route, onSubmit) {
     if (!(from.value in at)) onSubmit();
   } });
   const offset = input({ type: "number", min: 0, value: route.get("offset", "0") });
-  const time = input({ type: "datetime-local", step: 1, value: route.get("time", new Date(Date.now() - 3600000).toISOString().slice(0, 16)) });
+  const time = timeInput(route.get("time"));
   const partition = input({ type: "number", min: 0, placeholder: "all", value: route.get("partition") });
   const key = input({ placeholder: "exact key", value: route.get("key") });
   const text = input({ type: "search", placeholder: "in key, value or headers", value: route.get("text") });

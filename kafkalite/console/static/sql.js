@@ -134,7 +134,7 @@ export function show(container, route) {
 // Applies a line of a query's output. A row of an updating result replaces the one with the same key, in its place.
 function receive(result, line) {
   if (line.columns) Object.assign(result, { columns: line.columns, kinds: [], isEndless: line.is_endless });
-  else if (line.kinds) result.kinds = line.kinds;
+  else if (line.kinds) result.kinds = line.kinds.map((kind, index) => (/^window(start|end)$/i.test(result.columns[index]) ? "time" : kind));
   else if (line.warnings) Object.assign(result, { warnings: line.warnings, isTruncated: result.isTruncated || Boolean(line.is_truncated) });
   else if (Array.isArray(line)) result.rows.set(Symbol(), line);
   else if (line.row) result.rows.set(line.key, line.row);
@@ -145,7 +145,7 @@ function receive(result, line) {
 // Keeps the latest rows. Windows arrive in no particular order, so they are compared by their time.
 function trim(result) {
   if (result.rows.size <= MAX_ROWS) return;
-  const time = result.columns.findIndex((name, index) => result.kinds[index] === "time" || /^window(start|end)$/i.test(name));
+  const time = result.kinds.indexOf("time");
   const rows = [...result.rows];
   if (result.hasKeys && time >= 0) rows.sort(([, a], [, b]) => (a[time] > b[time]) - (a[time] < b[time]));
   for (const [key] of rows.slice(0, -MAX_ROWS)) result.rows.delete(key);

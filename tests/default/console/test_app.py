@@ -261,6 +261,12 @@ def test_a_reset_stays_within_the_log(api: Api, shop: kafkalite.Store, to: str, 
     assert [one.committed for one in shop.groups("billing")[0].partitions] == expected
 
 
+def test_a_preview_names_the_partition_that_the_group_lacks(api: Api, shop: kafkalite.Store) -> None:
+    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    reason = api.error("preview_reset", group="billing", to="latest", topic="orders", partition=3)
+    assert "no partition 3 of topic 'orders'" in reason
+
+
 def test_a_confirmation_is_refused_once_its_subject_has_changed(api: Api, shop: kafkalite.Store) -> None:
     def refusal(operation: str, **arguments: object) -> str:
         before = state_of(shop)
