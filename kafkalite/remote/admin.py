@@ -11,7 +11,7 @@ from kafkalite import config, model
 from kafkalite.backend import Topics
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
-from kafkalite.remote.cluster import KafkaCluster, address_of
+from kafkalite.remote.cluster import KafkaCluster
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import PartitionKey
 from kafkalite.remote.topics import known_settings
@@ -19,6 +19,7 @@ from kafkalite.storage.acls import sorted_acls
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.storage.offsets import group_not_found
 from kafkalite.storage.users import ITERATIONS
+from kafkalite.system.network import host_and_port
 
 NO_EPOCH: Final = -1
 """Kafka does not report a group's epoch to clients."""
@@ -67,7 +68,7 @@ class KafkaAdmin:
         leaders = Counter(one.leader for one in partitions)
         replicas = Counter(node for one in partitions for node in one.replicas)
         in_sync = Counter(node for one in partitions for node in one.isrs)
-        online = {node: address_of(one.host, one.port) for node, one in found.brokers.items()}
+        online = {node: host_and_port(one.host, one.port) for node, one in found.brokers.items()}
         return [
             BrokerInfo(node, online.get(node), node in online, leaders[node], replicas[node], in_sync[node])
             for node in sorted({*online, *replicas})

@@ -30,6 +30,7 @@ from kafkalite.remote.failure import client_code, failure
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.network import host_and_port
 
 T = TypeVar("T")
 
@@ -88,11 +89,6 @@ def hosts_of(target: str) -> str:
             "pass the username and password in config="
         )
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:{DEFAULT_PORT}" for host in hosts)
-
-
-def address_of(host: str, port: int) -> str:
-    """Return `host:port`, with an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class KafkaCluster:
@@ -177,7 +173,7 @@ class KafkaCluster:
         found = future.result()
         self.cluster_id = str(found.cluster_id)
         if len(found.nodes) > 1:
-            self._bootstrap_from([address_of(node.host, node.port) for node in found.nodes])
+            self._bootstrap_from([host_and_port(node.host, node.port) for node in found.nodes])
 
     def _first_response(self, deadline: Deadline) -> "Future[Any]":
         """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
@@ -270,7 +266,7 @@ class KafkaCluster:
             found = self.admin.list_topics(timeout=FIRST_TRY_SECONDS).brokers.values()
         except KafkaException:
             return []
-        return [address_of(str(one.host), one.port) for one in found]
+        return [host_and_port(str(one.host), one.port) for one in found]
 
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""

@@ -26,10 +26,10 @@ from kafkalite.formats.schemas.apis.admin import (
 from kafkalite.formats.schemas.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
 from kafkalite.model import BrokerInfo, GroupInfo, GroupMember, GroupPartition, TopicPartition
-from kafkalite.remote.cluster import address_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+from kafkalite.system.network import host_and_port
 
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0
 """How long the server may work on a change that reads a whole topic."""
@@ -86,7 +86,7 @@ def brokers(connection: Connection) -> list[BrokerInfo]:
     count = response.stats.partitions
     return [
         BrokerInfo(
-            one.node_id, address_of(one.host, one.port), one.is_online, count * one.is_leader, count,
+            one.node_id, host_and_port(one.host, one.port), one.is_online, count * one.is_leader, count,
             count * one.is_in_sync,
         )
         for one in response.brokers

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from kafkalite.errors import ConfigError
 from kafkalite.replication.secret import Secret
+from kafkalite.system.network import host_and_port
 
 PORT: Final = 9092
 PORTS: Final = 4
@@ -26,7 +27,7 @@ class Member(NamedTuple):
     @property
     def bootstrap(self) -> str:
         """The address for Kafka clients."""
-        return _joined(self.host, self.port)
+        return host_and_port(self.host, self.port)
 
     @property
     def replication(self) -> tuple[str, int]:
@@ -53,11 +54,7 @@ class Member(NamedTuple):
         return self._url(3)
 
     def _url(self, number: int) -> str:
-        return f"http{'s' if self.secret else ''}://{_joined(self.host, self.port + number)}"
-
-
-def _joined(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return f"http{'s' if self.secret else ''}://{host_and_port(self.host, self.port + number)}"
 
 
 def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:

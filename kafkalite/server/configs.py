@@ -11,6 +11,7 @@ from kafkalite.config import INT32_MAX, SETTINGS, Scope, Setting
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.describe_configs import DescribeConfigsSynonym as Synonym
 from kafkalite.server.call import Call
+from kafkalite.system.network import host_and_port
 
 TOPIC: Final = 2
 BROKER: Final = 4
@@ -145,8 +146,7 @@ def of_group(overrides: Mapping[str, Any], call: Call) -> list[Described]:
 
 def of_broker(number: int, call: Call) -> list[Described]:
     """Describe the server's settings, the defaults of topics, and the facts that Kafka's tools read as settings."""
-    host, port = call.brokers.addresses[number]
-    listener = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    listener = host_and_port(*call.brokers.addresses[number])
     server = {**call.broker.settings, "advertised_listeners": f"{_security_protocol(call)}://{listener}"}
     found = [
         Described(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))

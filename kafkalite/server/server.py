@@ -32,6 +32,7 @@ from kafkalite.server.tls import StrPath, server_context
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk, event_loop, lifecycle
+from kafkalite.system.network import host_and_port
 
 PORT: Final = 9092
 """Kafka's default port."""
@@ -150,8 +151,7 @@ class Server:
     @property
     def bootstrap(self) -> str:
         """The `host:port` that clients use as their `bootstrap.servers`."""
-        host = ANYWHERE.get(self.host, self.host)
-        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+        return host_and_port(ANYWHERE.get(self.host, self.host), self.port)
 
     @property
     def connection_count(self) -> int:

@@ -6,6 +6,11 @@ import traceback
 from collections.abc import Iterator
 
 
+def host_and_port(host: str, port: int) -> str:
+    """Return `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 @contextlib.contextmanager
 def starting_tls() -> Iterator[None]:
     """Close the TLS socket if a `wrap_socket` in this block fails.
