@@ -3,6 +3,11 @@
     log/N            one sequence for all uploaders and generations: journal bytes, or the beginning of generation N
     snapshots/N/K    part K of the journal as it was when generation N began
     generations/N    written last: the snapshot of generation N is complete
+    clock/N          the uploader's clock went back between the log's objects N - 1 and N
+    restores/T       a restore has claimed the fencing token T; it is never deleted
+    conditional      empty: a second put of it must fail
+
+Only numbers order the objects. Their times serve to choose one for a restore, and to expire them.
 
 A generation is a snapshot and all log objects after its beginning. Objects are written with put-if-absent, so two
 uploaders collide at the next number of the log. A periodic snapshot leaves the log's chain intact, and the log keeps
@@ -10,18 +15,19 @@ growing while it is uploaded. If the store does not continue the chain, the begi
 bytes follow it until its snapshot is complete.
 
 An object is b"klbackup", the format version (2 bytes), the XXH3 of the rest (8), and the fields of `Entry` as a msgpack
-array, compressed with zstd.
+array, compressed with zstd. Anyone who can write to the bucket can compute a checksum, so the fields are validated.
 """
 
-from collections.abc import Iterator, Sequence
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 import zstandard
 
-from kafkalite.backup.bucket import BATCH, Bucket, name_of
-from kafkalite.errors import CorruptRecordError, StoreVersionError
+from kafkalite.backup.bucket import BATCH, MAX_OBJECT_BYTES, Bucket, is_number, name_of
+from kafkalite.errors import BackupError, CorruptRecordError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.maintenance.shipping import Piece
 from kafkalite.storage.recovery import End
@@ -29,9 +35,16 @@ from kafkalite.storage.recovery import End
 MAGIC: Final = b"klbackup"
 FORMAT_VERSION: Final = 1
 _HEAD: Final = Struct(">8sHQ")
-LOG, SNAPSHOTS, GENERATIONS = "log", "snapshots", "generations"
+LOG, SNAPSHOTS, GENERATIONS, CLOCK, RESTORES = "log", "snapshots", "generations", "clock", "restores"
 RESTORE_ERAS: Final = 1000
-"""A restored store begins at the next multiple of this. So the original stays behind it, even after power failures."""
+"""A store's fencing token is its era divided by this. So a store keeps its token, even after power failures."""
+CLOCK_TOLERANCE_MS: Final = 2000
+"""A clock that goes back by less, as between two leaders, counts as standing still."""
+MAX_TIME_MS: Final = 2**47
+MAX_ERA: Final = 2**31 - 2**24
+"""Kafka's leader epoch has 31 bits, and a restore raises the era."""
+MAX_FIELD_BYTES: Final = 1 << 16
+MAX_PIECES: Final = 1 << 20
 NOWHERE: Final = End(0, 0)
 
 
@@ -43,8 +56,9 @@ class Entry(NamedTuple):
     uploader: bytes
     """Random for each uploader, so that it recognizes an object whose put seemed to fail."""
     time_ms: int
-    """When the upload began. It increases strictly along the log."""
+    """When the upload began. It increases strictly along the log, except where `clock` has an object."""
     era: int
+    """In `restores`: the era of the log's last object at that time."""
     start: End = NOWHERE
     """In the log: the `end` of the previous object, or `NOWHERE` if the chain restarts."""
     end: End = NOWHERE
@@ -56,7 +70,7 @@ class Entry(NamedTuple):
     parts: int = 0
     """In `generations`: the number of the snapshot's objects."""
     began_ms: int = 0
-    """In `generations`: the time of its beginning in the log."""
+    """In `generations`: the time of its beginning in the log. In `clock`: the time of the previous object."""
     pieces: Sequence[Piece] = ()
     """Empty at the beginning of a generation."""
 
@@ -71,17 +85,29 @@ def snapshot_of(generation: int) -> str:
     return name_of(SNAPSHOTS, generation)
 
 
-def write(bucket: Bucket, entry: Entry) -> Entry:
-    """Store an object unless its name is taken; return the object that has the name, without its pieces."""
+_FIELDS: Final = (str, bytes, bytes, int, int, (int, int), (int, int), int, int, int)
+"""The types of an entry's fields before `pieces`."""
+
+
+def write(bucket: Bucket, entry: Entry) -> Entry | None:
+    """Store an object unless its name is taken. Return the one that has the name, without pieces; None if damaged."""
     body = zstandard.ZstdCompressor(level=1).compress(msgpack.packb(entry))
-    if not bucket.create(entry.name, _HEAD.pack(MAGIC, FORMAT_VERSION, hash64(body)) + body):
-        entry = read(bucket, entry.name)
-    return entry._replace(pieces=())
+    if bucket.create(entry.name, _HEAD.pack(MAGIC, FORMAT_VERSION, hash64(body)) + body):
+        return entry._replace(pieces=())
+    with contextlib.suppress(CorruptRecordError):
+        if (data := bucket.get(entry.name)) is None:
+            raise BackupError(f"{bucket.url}/{entry.name} is still being written by an earlier request: try again")
+        return decode(bucket, entry.name, data, with_pieces=False)
+    return None
 
 
 def read(bucket: Bucket, name: str) -> Entry:
-    """Return an object; raises `CorruptRecordError` if it is missing or damaged, and `StoreVersionError`."""
-    data = bucket.get(name)
+    """Return an object without its pieces. Raises as `decode`."""
+    return decode(bucket, name, bucket.get(name), with_pieces=False)
+
+
+def decode(bucket: Bucket, name: str, data: bytes | None, *, with_pieces: bool) -> Entry:
+    """Decode an object; raises `CorruptRecordError` if it is missing or damaged, and `StoreVersionError`."""
     if data is None:
         raise CorruptRecordError(f"{bucket.url}/{name} is missing")
     body = memoryview(data)[_HEAD.size :]
@@ -92,28 +118,64 @@ def read(bucket: Bucket, name: str) -> Entry:
         raise StoreVersionError(
             f"{bucket.url}/{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
         )
-    entry = Entry(*msgpack.unpackb(zstandard.ZstdDecompressor().decompress(body)))
+    try:
+        entry = _unpack(zstandard.ZstdDecompressor().stream_reader(body), with_pieces=with_pieces)
+    except (ValueError, msgpack.UnpackException, zstandard.ZstdError):
+        raise CorruptRecordError(f"{bucket.url}/{name} is malformed, or too large") from None
     if entry.name != name:
-        raise CorruptRecordError(f"{bucket.url}/{name} has the contents of {entry.name}")
-    return entry._replace(start=End(*entry.start), end=End(*entry.end))
+        raise CorruptRecordError(f"{bucket.url}/{name} has the contents of {entry.name[:100]!r}")
+    return entry
+
+
+def _unpack(stream: Any, *, with_pieces: bool) -> Entry:
+    """Decompress no more than is needed, and stop at the first value that is wrong. Raises `ValueError`."""
+    limit = MAX_OBJECT_BYTES if with_pieces else MAX_FIELD_BYTES
+    unpacker = msgpack.Unpacker(stream, max_buffer_size=limit, max_array_len=0, max_map_len=0)
+
+    def take(kind: Any) -> Any:
+        if isinstance(kind, tuple):
+            _require(unpacker.read_array_header() == len(kind))
+            return tuple(map(take, kind))
+        value = unpacker.unpack()
+        _require(type(value) is kind and unpacker.tell() <= limit)
+        return value
+
+    _require(unpacker.read_array_header() == len(Entry._fields))
+    entry = Entry(*map(take, _FIELDS))
+    count = unpacker.read_array_header()
+    _require(count <= MAX_PIECES and max(entry.time_ms, entry.began_ms) < MAX_TIME_MS and entry.era < MAX_ERA)
+    _require(min(entry.time_ms, entry.began_ms, entry.era, *entry.start, *entry.end) >= 0)
+    pieces = [take((int, bytes)) for _ in range(count if with_pieces else 0)]
+    return entry._replace(start=End(*entry.start), end=End(*entry.end), pieces=pieces)
+
+
+def _require(is_valid: bool) -> None:
+    if not is_valid:
+        raise ValueError
 
 
 def read_intact(bucket: Bucket, directory: str, number: int) -> Entry | None:
     """Return an object without its pieces; None if it is missing or damaged."""
     try:
-        return read(bucket, name_of(directory, number))._replace(pieces=())
+        return read(bucket, name_of(directory, number))
     except CorruptRecordError:
         return None
 
 
+def first_intact(bucket: Bucket, directory: str, numbers: Iterable[int]) -> Entry | None:
+    """Return the first of these objects that is intact, without its pieces."""
+    return next(filter(None, (read_intact(bucket, directory, number) for number in numbers)), None)
+
+
 def has_snapshot(bucket: Bucket, generation: Entry) -> bool:
     """Return whether all objects of a generation's snapshot exist."""
-    return bucket.sizes(snapshot_of(generation.number)).keys() >= set(range(generation.parts))
+    found = bucket.sizes(snapshot_of(generation.number))
+    return all(number in found for number in range(generation.parts))
 
 
 def delete_before(bucket: Bucket, generation: int) -> Iterator[bool]:
     """Delete everything that is older than a generation. Yields after each request, so that uploads can continue."""
-    for directory in (GENERATIONS, SNAPSHOTS, LOG):
+    for directory in (GENERATIONS, SNAPSHOTS, LOG, CLOCK):
         for page in bucket.pages(directory):
             names = [name for name, _ in page if name < name_of(directory, generation) and _is_ours(name)]
             for first in range(0, len(names), BATCH):
@@ -133,4 +195,4 @@ def delete_unfinished(bucket: Bucket, after: int, end: int) -> None:
 
 
 def _is_ours(name: str) -> bool:
-    return all(part.isdecimal() and len(part) == 16 for part in name.split("/")[1:])
+    return all(map(is_number, name.split("/")[1:]))

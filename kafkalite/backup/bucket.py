@@ -14,7 +14,8 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from kafkalite.errors import AuthenticationError, BackupError, ConfigError, missing_extra
+from kafkalite.config import GIB, MIB
+from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError, missing_extra
 from kafkalite.system import disk
 
 try:
@@ -34,6 +35,9 @@ RETRIES: Final = 2
 REQUEST_TIMEOUT: Final = timedelta(seconds=120)
 BATCH: Final = 1000
 """Objects that one request lists or deletes."""
+MAX_OBJECT_BYTES: Final = GIB + 64 * MIB
+"""Compressed or not: the largest commit, after the journal bytes of an ordinary object."""
+CONDITIONAL: Final = "conditional"
 _SECRET_VARIABLE: Final = re.compile(
     r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
 )
@@ -46,6 +50,11 @@ def name_of(directory: str, number: int) -> str:
     return f"{directory}/{number:016d}"
 
 
+def is_number(part: str) -> bool:
+    """Return whether a part of a name is a number as `name_of` writes it."""
+    return re.fullmatch(r"[0-9]{16}", part) is not None
+
+
 class Bucket:
     """The objects under one URL. Requests raise `BackupError` or `AuthenticationError`."""
 
@@ -54,6 +63,7 @@ class Bucket:
         self.url = url.rstrip("/")
         self._is_local = url.startswith("file:")
         self._opened: Any = None
+        self._is_checked = False
         if not self._is_local:
             _check_environment(PROVIDERS[url.partition(":")[0]])
             try:
@@ -110,12 +120,24 @@ class Bucket:
             _flush(Path(self._store().prefix), name)
         return is_stored
 
+    def check_conditional_writes(self) -> None:
+        """Raise `ConfigError` if the server overwrites an object that `create` must keep. One success is enough."""
+        if not self._is_checked and self.create(CONDITIONAL, b"") and self.create(CONDITIONAL, b""):
+            raise ConfigError(
+                f"{self.url} ignores conditional writes (If-None-Match), so uploaders could overwrite each other's "
+                "objects: upgrade its server, or use another one"
+            )
+        self._is_checked = True
+
     def get(self, name: str) -> bytes | None:
-        """Return an object's bytes; None if there is no such object."""
+        """Return an object's bytes; None if there is no such object. Raises `CorruptRecordError` if it is huge."""
 
         def get() -> bytes | None:
             with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
-                return obstore.get(self._store(), name).bytes().to_bytes()
+                found = obstore.get(self._store(), name)
+                if (size := found.meta["size"]) > MAX_OBJECT_BYTES:
+                    raise CorruptRecordError(f"{self.url}/{name} has {size} bytes, more than an uploader writes")
+                return found.bytes().to_bytes()
             return None
 
         return self._request(f"get {name}", get)
@@ -126,7 +148,7 @@ class Bucket:
         found = (
             (name.removeprefix(f"{directory}/"), size) for page in self.pages(directory, after) for name, size in page
         )
-        return dict(sorted((int(number), size) for number, size in found if number.isdecimal()))
+        return dict(sorted((int(number), size) for number, size in found if is_number(number)))
 
     def pages(self, directory: str, after: str | None = None) -> Iterator[list[tuple[str, int]]]:
         """Yield the names and sizes of the objects under a directory, in order, one request at a time."""

@@ -4,23 +4,35 @@ import contextlib
 import os
 from collections import deque
 from collections.abc import Generator, Iterable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from kafkalite.backup import archive
-from kafkalite.backup.archive import GENERATIONS, LOG, RESTORE_ERAS, Entry
+from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, RESTORE_ERAS, RESTORES, Entry
 from kafkalite.backup.bucket import Bucket, name_of
-from kafkalite.errors import ConfigError, CorruptRecordError, StoreNotFoundError
+from kafkalite.errors import (
+    AuthenticationError,
+    BackupError,
+    ConfigError,
+    CorruptRecordError,
+    StoreNotFoundError,
+    StorePermissionError,
+)
 from kafkalite.log import log
 from kafkalite.model import EPOCH
 from kafkalite.storage.maintenance import shipping
 from kafkalite.storage.maintenance.backup import Progress
+from kafkalite.system import disk
+from kafkalite.system.clock import now_ms
 
 DOWNLOADS: Final = 8
-"""Objects that are downloaded at the same time, and held in memory."""
+"""Objects that are downloaded at the same time, and held in memory. They are decompressed one at a time."""
+UNCLAIMED_TOKENS: Final = 4096
+"""A restore that cannot write to the bucket takes one of this many tokens at random."""
+NEVER: Final = 2**63
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 
@@ -49,18 +61,21 @@ def restore(
     path: str | os.PathLike[str],
     *,
     until: datetime | None = None,
+    clock: Literal["ahead", "behind"] | None = None,
     progress: Progress | None = None,
     check_progress: Progress | None = None,
 ) -> RestoreReport:
     """Create a store from a continuous backup, and check it.
 
     The store ends at a commit boundary, and has the topics, group offsets, scheduled records and users of that moment.
-    It is not replicated, and only this user can access it. It appears at `path` only when it is complete.
+    It is not replicated, and only this user can access it. It appears at `path` only when it is complete. The restore
+    adds a small object to the bucket, with which the new store can take over the backup.
 
     Args:
         url: The URL that was passed to the `Uploader`.
         path: A path that does not exist. Without a suffix, or with a trailing separator, the store is a directory.
         until: Restore only what was uploaded by this time, which needs a time zone. `None` restores everything.
+        clock: If the uploader's clock went back near `until`: whether it was "ahead" before that, or "behind" after.
         progress: Called in this thread as `progress(downloaded, total)`, counted in bytes.
         check_progress: Called in this thread as `check_progress(checked, total)` afterward, counted in bytes.
 
@@ -74,12 +89,14 @@ def restore(
         BackupError: The object storage failed or did not answer.
         AuthenticationError: The object storage refused the credentials.
         StoreFullError: The disk is full.
-        ConfigError: The URL or `until` is not valid.
+        ConfigError: The URL or `until` is not valid, or the uploader's clock was wrong near `until`.
     """
     if until is not None and (not isinstance(until, datetime) or until.utcoffset() is None):
         raise ConfigError(f"until={until!r} is not valid: pass a datetime with a time zone, or None")
+    if clock not in (None, "ahead", "behind"):
+        raise ConfigError(f'clock={clock!r} is not valid: pass "ahead", "behind" or None')
     bucket = Bucket(url)
-    job = _Restore(bucket, 2**63 if until is None else (until - EPOCH) // MILLISECOND, progress)
+    job = _Restore(bucket, _Cut(bucket, NEVER if until is None else (until - EPOCH) // MILLISECOND, clock), progress)
     numbers = list(bucket.sizes(GENERATIONS))
     for number in reversed(numbers):
         try:
@@ -99,12 +116,58 @@ def _shown(time_ms: int) -> str:
     return (EPOCH + time_ms * MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+class _Cut:
+    """Which objects of the log were uploaded by a time.
+
+    Where the uploader's clock went back, the times before that or those after it are wrong. Only the user knows which.
+    """
+
+    def __init__(self, bucket: Bucket, until_ms: int, clock: str | None) -> None:
+        self._url, self.until_ms = bucket.url, until_ms
+        numbers = () if until_ms == NEVER else bucket.sizes(CLOCK)
+        steps = [one for number in numbers if (one := archive.read_intact(bucket, CLOCK, number))]
+        if len(steps) < len(numbers) and not clock:
+            raise CorruptRecordError(f"{bucket.url}/{CLOCK} has a damaged object: pass --clock behind to ignore it")
+        self._doubts = [] if clock else steps
+        self._is_strict = not clock and until_ms != NEVER
+        self._first = max((one.number for one in steps if clock == "ahead" and one.time_ms <= until_ms), default=0)
+        self._end = min((one.number for one in steps if clock == "behind" and one.began_ms >= until_ms), default=NEVER)
+        for step in self._doubts:
+            if step.time_ms <= until_ms < step.began_ms:
+                raise self._in_doubt(step)
+
+    def includes(self, entry: Entry) -> bool:
+        return entry.number < self._first or (entry.number < self._end and entry.time_ms <= self.until_ms)
+
+    def may_follow(self, entry: Entry) -> bool:
+        """Return whether the next object has to be read. It may be the damaged one that `until` avoids."""
+        return entry.number < self._first or entry.time_ms < self.until_ms
+
+    def verify(self, entry: Entry) -> None:
+        """Raise `ConfigError` if the time of an object next to the cut may be wrong."""
+        for step in self._doubts:
+            if entry.time_ms > step.time_ms if entry.number < step.number else entry.time_ms < step.began_ms:
+                raise self._in_doubt(step)
+        if self._is_strict and entry.time_ms > max(self.until_ms, now_ms()) + CLOCK_TOLERANCE_MS:
+            raise ConfigError(
+                f"{self._url}/{entry.name} has a time in the future, {_shown(entry.time_ms)}, so it may be from before "
+                f"{_shown(self.until_ms)}: pass --clock ahead to restore what precedes it, or a later --until"
+            )
+
+    def _in_doubt(self, step: Entry) -> ConfigError:
+        return ConfigError(
+            f"the clock of the uploader of {self._url} went back from {_shown(step.began_ms)} to "
+            f"{_shown(step.time_ms)}, so it is unknown what was uploaded by {_shown(self.until_ms)}: pass --clock "
+            "ahead if the first of these times is wrong, or --clock behind if the second one is"
+        )
+
+
 class _Restore:
     """The attempts of one restore, each with another generation."""
 
-    def __init__(self, bucket: Bucket, until_ms: int, progress: Progress | None) -> None:
+    def __init__(self, bucket: Bucket, cut: _Cut, progress: Progress | None) -> None:
         self._bucket = bucket
-        self._until_ms = until_ms
+        self._cut = cut
         self._progress = progress or (lambda *_: None)
         self._done = self._total = 0
         self.oldest_ms = 0
@@ -118,8 +181,8 @@ class _Restore:
             generation = archive.read(bucket, name_of(GENERATIONS, number))
         except CorruptRecordError as error:
             raise _DamagedSnapshotError(str(error)) from None
-        self.oldest_ms = generation.began_ms
-        if generation.began_ms > self._until_ms:
+        self.oldest_ms, generation = generation.began_ms, generation._replace(time_ms=generation.began_ms)
+        if not self._cut.includes(generation):
             return None
         parts, entries = bucket.sizes(directory), bucket.sizes(LOG, number + 1)
         self._done, self._total = 0, sum(parts.values()) + sum(entries.values())
@@ -131,20 +194,38 @@ class _Restore:
                         builder.add(part.pieces)
             except CorruptRecordError as error:
                 raise _DamagedSnapshotError(str(error)) from None
-            last = self._add_log(builder, generation._replace(time_ms=generation.began_ms), entries)
+            last = self._add_log(builder, generation, entries)
+            self._cut.verify(last)
             self._progress(self._total, self._total)
-            newest = archive.read_intact(bucket, LOG, max(entries, default=number)) or last
-            era = (max(last.era, newest.era) // RESTORE_ERAS + 1) * RESTORE_ERAS
+            era = self._claim(archive.first_intact(bucket, LOG, reversed(entries)) or last) * RESTORE_ERAS
             records = builder.finish(last.end, era - 1, check_progress)
         return RestoreReport(Path(os.path.realpath(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
+
+    def _claim(self, newest: Entry) -> int:
+        """Return a fencing token that is higher than the log's, and that no other restore has."""
+        bucket, me = self._bucket, disk.random_bytes(8)
+        taken = [number for number in bucket.sizes(RESTORES) if number < archive.MAX_ERA // RESTORE_ERAS // 2]
+        token = max([newest.era // RESTORE_ERAS, *taken])
+        try:
+            while True:
+                token += 1
+                stored = archive.write(
+                    bucket, Entry(name_of(RESTORES, token), newest.store_id, me, now_ms(), newest.era)
+                )
+                if stored is not None and stored.uploader == me:
+                    return token
+        except (AuthenticationError, BackupError, StorePermissionError) as error:
+            log().warning("the restored store may need another URL for its own backup: %s", str(error))
+            return token + 1 + int.from_bytes(me) % UNCLAIMED_TOKENS
 
     def _add_log(self, builder: shipping.Builder, last: Entry, sizes: Mapping[int, int]) -> Entry:
         """Add the log after a generation's beginning; return the last object that was added."""
         numbers, restart = range(last.number + 1, max(sizes, default=0) + 1), None
         try:
             with contextlib.closing(self._download(LOG, numbers, sizes)) as entries:
-                while last.time_ms < self._until_ms and (entry := next(entries, None)):
-                    if entry.time_ms > self._until_ms:
+                while self._cut.may_follow(last) and (entry := next(entries, None)):
+                    if not self._cut.includes(entry):
+                        self._cut.verify(entry)
                         break
                     if entry.start == last.end and restart is None:
                         builder.add(entry.pieces)
@@ -169,12 +250,13 @@ class _Restore:
         self, directory: str, numbers: Iterable[int], sizes: Mapping[int, int]
     ) -> Generator[Entry, None, None]:
         """Yield objects in order, while the next ones are downloaded."""
-        pool, ahead = ThreadPoolExecutor(DOWNLOADS, "kafkalite-restore"), deque[Future[Entry]]()
-        started = (pool.submit(archive.read, self._bucket, name_of(directory, number)) for number in numbers)
+        pool, names = ThreadPoolExecutor(DOWNLOADS, "kafkalite-restore"), (name_of(directory, one) for one in numbers)
+        started = ((name, pool.submit(self._bucket.get, name)) for name in names)
         try:
-            ahead += islice(started, DOWNLOADS)
+            ahead = deque(islice(started, DOWNLOADS))
             while ahead:
-                entry = ahead.popleft().result()
+                name, download = ahead.popleft()
+                entry = archive.decode(self._bucket, name, download.result(), with_pieces=True)
                 ahead += islice(started, 1)
                 yield entry
                 self._done += sizes.get(entry.number, 0)

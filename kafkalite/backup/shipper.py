@@ -1,16 +1,18 @@
 """The steps of an uploader: what to upload next, and what the store must keep for it. `archive` has the layout.
 
 `Shipper.step` can fail, or the process can be killed, at any request. The next step continues from what is known to
-be stored. The next process reads that from the bucket.
+be stored. The next process reads that from the bucket. A put that timed out may still land after that, but only at
+the log's next number. So an uploader that loses that number reads the bucket again. Any later loss is a conflict.
 """
 
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from kafkalite.backup import archive
-from kafkalite.backup.archive import GENERATIONS, LOG, NOWHERE, RESTORE_ERAS, Entry
+from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, NOWHERE, RESTORE_ERAS, RESTORES, Entry
 from kafkalite.backup.bucket import Bucket, name_of
 from kafkalite.config import MIB
 from kafkalite.errors import (
@@ -66,6 +68,10 @@ class _Snapshot:
     parts: int = 0
 
 
+class _Overtaken(Exception):  # noqa: N818  (a signal)
+    """The log has grown since the bucket was read, by an object that no running uploader is known to have written."""
+
+
 class Shipper:
     """Uploads one store to one bucket. One thread at a time calls it."""
 
@@ -81,6 +87,12 @@ class Shipper:
         """The newest complete generation, if the store continues it."""
         self._snapshot: _Snapshot | None = None
         self._is_resumed = False
+        self._resumed_at = 0
+        """The number of the log's last object when the bucket was read."""
+        self._lost = 0
+        """The last number that `_Overtaken` was raised for."""
+        self._clock_offset_ms = 0
+        """Added to the boot clock, this gives a time that a jump of the wall clock since `resume` does not affect."""
         self.is_untried = False
         """Whether this is a new destination that has never answered. Its URL may be a mistake."""
         self._complete_ms = clock.now_ms()
@@ -92,16 +104,32 @@ class Shipper:
     def step(self) -> bool:
         """Upload all commits so far, then work on a snapshot for an interval; return whether nothing is left to do."""
         self.resume()
-        if self._generation is not None and not (self._snapshot and self._snapshot.beginning is None):
-            now_ms = clock.now_ms()
-            self._upload_log(shipping.durable_end(self._engine), now_ms)
-        if self._snapshot is None:
-            self._take_snapshot()
-        if self._snapshot is not None:
-            self._upload_snapshot(self._snapshot)
+        try:
+            if self._is_continuing:
+                now_ms = clock.now_ms()
+                self._upload_log(shipping.durable_end(self._engine), now_ms)
+            if self._snapshot is None:
+                self._take_snapshot()
+            if self._snapshot is not None:
+                self._upload_snapshot(self._snapshot)
+        except _Overtaken:
+            return False
         if self._generation is not None:
             self._expire()
         return self._generation is not None and self._snapshot is None and self._expiry is None
+
+    @property
+    def _is_continuing(self) -> bool:
+        return self._generation is not None and not (self._snapshot and self._snapshot.beginning is None)
+
+    def hand_over(self) -> None:
+        """In a replica that no longer leads: upload what it has published, as there may be no next leader."""
+        if self._is_resumed and self._generation is None:
+            log().warning("the backup %s has no complete snapshot until the next leader uploads one", self._bucket.url)
+        elif self._is_resumed:
+            with contextlib.suppress(_Overtaken, BackupConflictError):  # the next leader uploads
+                self._upload_log(shipping.durable_end(self._engine), clock.now_ms())
+        self.release()
 
     def forget_bucket(self) -> None:
         """Read the bucket again before the next upload."""
@@ -124,47 +152,68 @@ class Shipper:
         if known is None:
             self._generation, self.is_untried = None, True
             self._record()  # the lag is visible even if the bucket never answers
-        self._put_at = clock.boot_ms()
+        self._put_at, self._id = clock.boot_ms(), disk.random_bytes(8)  # a late put of its own is now like any other
         newest = max(bucket.sizes(GENERATIONS), default=0)
         numbers = list(bucket.sizes(LOG, newest))
-        last = max([newest, *numbers])
+        self._resumed_at = last = max([newest, *numbers])
         generation = archive.read_intact(bucket, GENERATIONS, newest) if newest else None
-        head = archive.read_intact(bucket, LOG, last) if last else None
-        self._refuse_foreign(head or generation)
-        self._head = head or self._entry(name_of(LOG, last))._replace(time_ms=clock.now_ms() if last else 0)
+        found = archive.first_intact(bucket, LOG, reversed(numbers)) or generation
+        if found is not None:
+            self._refuse_foreign(found)
+        bucket.check_conditional_writes()
+        head = found if found is not None and found.name == name_of(LOG, last) else None
+        self._head = head or self._entry(name_of(LOG, last))._replace(time_ms=found.time_ms if found else 0)
+        self._clock_offset_ms = (found.time_ms if found else clock.now_ms()) - clock.boot_ms()
         self._generation = None
-        if (
-            head
-            and generation
-            and numbers == list(range(newest, last + 1))
-            and archive.has_snapshot(bucket, generation)
-        ):
+        if head and generation and len(numbers) == last + 1 - newest and archive.has_snapshot(bucket, generation):
             self._generation = generation if last == newest or head.start != NOWHERE else None
         if last and self._generation is None:
             self._restart("its last generation is unfinished, or has a missing or damaged object")
         self._is_resumed, self.is_untried = True, False
 
-    def _refuse_foreign(self, found: Entry | None) -> None:
-        engine, url = self._engine, self._bucket.url
-        if found is not None and found.store_id != engine.journal.store_id:
-            if not engine.replica[0]:  # a replica keeps running, and its lag must show the problem
-                self.release()
-            raise ConfigError(
-                f"{url} is the backup of another store (id {found.store_id.hex()}, and {engine.place.path} has "
+    def _refuse_foreign(self, found: Entry) -> None:
+        engine, url, now = self._engine, self._bucket.url, self._engine.positions()
+        is_replica, path = bool(engine.replica[0]), engine.place.path
+        if found.store_id != engine.journal.store_id:
+            problem = (
+                f"is the backup of another store (id {found.store_id.hex()}, and {path} has "
                 f"{engine.journal.store_id.hex()}): restore that store, or choose another URL"
             )
-        now = engine.positions()
-        if found is not None and not engine.replica[0] and now.era // RESTORE_ERAS < found.era // RESTORE_ERAS:
-            self.release()
-            raise ConfigError(
-                f"{url} is now the backup of a store that was restored from it, and {engine.place.path} is older: "
-                "use the restored store, or choose another URL for this one"
-            )
-        if found is not None and engine.replica[0] and (now.era, now.tail) < (found.era, found.end.position):
+        elif is_replica and (now.era, now.tail) < (found.era, found.end.position):
             raise BackupConflictError(
-                f"{url} has later commits than {engine.place.path}, from leader epoch {found.era}: this host no longer "
+                f"{url} has later commits than {path}, from leader epoch {found.era}: this host no longer "
                 "leads. If the replicated store was recreated from an older copy, choose another URL"
             )
+        elif not (problem := self._fencing_problem(found, End(now.tail, now.chain), now.era // RESTORE_ERAS)):
+            return
+        if not is_replica:  # a replica keeps running, and its lag must show the problem
+            self.release()
+        raise ConfigError(f"{url} {problem}")
+
+    def _fencing_problem(self, found: Entry, end: End, token: int) -> str:
+        """Return why a copy of the backed-up store may not take the URL; empty if it may.
+
+        One with a higher token may if it continues the log, or if the log has had the same writer since its restore.
+        """
+        path, owner = self._engine.place.path, found.era // RESTORE_ERAS
+        if token == owner:
+            return ""
+        if token > owner:
+            with contextlib.suppress(CorruptRecordError):
+                shipping.spans_between(self._engine.journal, found.end, end)
+                return ""
+            claim = archive.read_intact(self._bucket, RESTORES, token)
+            if claim is None:  # elections raise a replica's era
+                return "" if self._engine.replica[0] else (
+                    f"has no record that {path} was restored from it, and has commits that this copy lacks: restore "
+                    "again, with credentials that may write, or choose another URL"
+                )  # fmt: skip
+            if claim.era // RESTORE_ERAS == owner:
+                return ""
+        return (
+            f"is now the backup of a store that was restored from it, and {path} is older: use the restored store, or "
+            "choose another URL for this one"
+        )
 
     def _restart(self, reason: str) -> None:
         log().warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
@@ -188,9 +237,16 @@ class Shipper:
     def _put(self, entry: Entry) -> Entry:
         """Store an object. Return it, or the one that an earlier attempt has stored under its name."""
         stored = archive.write(self._bucket, entry)
-        if stored.uploader != self._id:
+        if stored is not None and stored.uploader == self._id:
+            return stored
+        is_first = self._head.number == self._resumed_at and self._lost != entry.number
+        if stored is not None and not is_first:
             raise self._conflict(entry.name)
-        return stored
+        self.forget_bucket()
+        if not is_first:
+            raise CorruptRecordError(f"{self._bucket.url}/{entry.name} is damaged: the backup continues after it")
+        self._lost = entry.number
+        raise _Overtaken
 
     def _conflict(self, name: str) -> BackupConflictError:
         return BackupConflictError(
@@ -204,6 +260,12 @@ class Shipper:
         entry = self._entry(name_of(LOG, head.number + 1))
         total = head.total_bytes + sum(len(data) for _, data in pieces)
         time_ms = max(entry.time_ms, head.time_ms + 1)
+        if time_ms > entry.time_ms + CLOCK_TOLERANCE_MS:
+            log().warning(
+                "the clock is %d s behind the last object of %s", (time_ms - entry.time_ms) // 1000, self._bucket.url
+            )
+            archive.write(self._bucket, entry._replace(name=name_of(CLOCK, entry.number), began_ms=head.time_ms))
+            time_ms = entry.time_ms
         stored = self._put(entry._replace(time_ms=time_ms, start=start, end=end, total_bytes=total, pieces=pieces))
         if clock.boot_ms() - self._put_at > QUIET_MS:
             self._list_generations()
@@ -241,7 +303,7 @@ class Shipper:
         if self._head.end == generation.end or clock.boot_ms() < self._renew_at:
             return False
         size = self._head.total_bytes - generation.total_bytes
-        is_old = clock.now_ms() - generation.began_ms >= self._policy.snapshot_interval * 1000
+        is_old = abs(clock.now_ms() - generation.began_ms) >= self._policy.snapshot_interval * 1000
         return is_old or (size > RENEWAL_BYTES and size > 2 * shipping.used_bytes(self._engine) + RENEWAL_BYTES)
 
     def _take_snapshot(self) -> None:
@@ -329,8 +391,9 @@ class Shipper:
             self._restart(f"generation {self._generation.number} was deleted from the bucket")
             return
         self._generations = {n: known.get(n) or archive.read_intact(self._bucket, GENERATIONS, n) for n in numbers}
-        oldest_ms = clock.now_ms() - self._policy.retention * 1000
-        old = [one for one in self._generations.values() if one and one.time_ms <= oldest_ms]
+        now_ms = min(clock.now_ms(), clock.boot_ms() + self._clock_offset_ms)  # a clock that is ahead deletes nothing
+        dated = [one for one in self._generations.values() if one and one.time_ms <= clock.now_ms()]
+        old = list(takewhile(lambda one: one.time_ms <= now_ms - self._policy.retention * 1000, dated))
         if old and old[-1].number > self._expired and archive.has_snapshot(self._bucket, old[-1]):
             yield from archive.delete_before(self._bucket, old[-1].number)
             self._expired = old[-1].number

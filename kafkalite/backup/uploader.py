@@ -87,7 +87,7 @@ class Uploader:
             BackupError: The object storage failed or did not answer. Calling again continues the upload.
             AuthenticationError: The object storage refused the credentials.
             BackupConflictError: Another uploader writes to the URL.
-            ConfigError: The URL has the backup of another store.
+            ConfigError: The URL has the backup of another store, or its server ignores conditional writes.
             CorruptRecordError: The store is damaged, or the cleaner freed segments before they were uploaded.
             NotLeaderError: The store is a replica, and this process is not its leader.
         """
@@ -107,7 +107,7 @@ class Uploader:
 
         Raises:
             AuthenticationError: The object storage refused the credentials.
-            ConfigError: The URL has the backup of another store.
+            ConfigError: The URL has the backup of another store, or its server ignores conditional writes.
             ConcurrentUseError: The uploader was already started.
         """
         if self._thread is not None:
@@ -174,7 +174,7 @@ class Uploader:
             if self._error is not None:
                 raise self._error
             if self._engine.is_following:
-                self._shipper.release()
+                self._shipper.hand_over()
                 return True
             try:
                 return self._shipper.step()
@@ -192,6 +192,9 @@ class Uploader:
             with self._stepping:
                 if not self._engine.replica[0]:
                     self._shipper.resume()
+                else:
+                    with contextlib.suppress(AuthenticationError):  # a host keeps running, and its leader retries
+                        self._bucket.check_conditional_writes()
         except Exception as error:  # noqa: BLE001  (`start` decides)
             return error
         return None
@@ -227,7 +230,7 @@ class Uploader:
         """Log the 1st, 2nd, 4th … failure in a row, and the last one."""
         self._failures += 1
         if self._error is not None:
-            log().error("the backup has stopped: %s", str(error))
+            log().critical("the backup has stopped: %s", str(error))  # see `system.health`
         elif self._failures.bit_count() == 1 or self._stopping.is_set():
             is_bug = not isinstance(error, KafkaliteError | OSError)
             log().warning("the backup is behind (failure %d): %s", self._failures, str(error), exc_info=is_bug)

@@ -2,6 +2,7 @@
 
 import contextlib
 from datetime import UTC, datetime, timedelta
+from typing import Literal
 
 import rich_click as click
 from rich.console import Console
@@ -39,8 +40,14 @@ def _time(_context: click.Context, _option: click.Parameter, text: str | None) -
     "--until", metavar="TIME", callback=_time,
     help="Restore only what was uploaded by then: a time (in UTC, unless it has a time zone), or -1h before now.",
 )  # fmt: skip
+@click.option(
+    "--clock", "wrong_clock", type=click.Choice(["ahead", "behind"]),
+    help="If the uploader's clock went back near --until: whether it was ahead before that, or behind after it.",
+)  # fmt: skip
 @json_option
-def restore(url: str, target: str, *, until: datetime | None, as_json: bool) -> None:
+def restore(
+    url: str, target: str, *, until: datetime | None, wrong_clock: Literal["ahead", "behind"] | None, as_json: bool
+) -> None:
     """Create a store from a continuous backup, and check it.
 
     URL is that of `kafkalite backup`, and TARGET must not exist. The store ends at a commit boundary, and has the group
@@ -57,7 +64,9 @@ def restore(url: str, target: str, *, until: datetime | None, as_json: bool) -> 
             first.close()  # one bar at a time
             on_check(done, total)
 
-        made = backup.restore(url, target, until=until, progress=on_download, check_progress=check_progress)
+        made = backup.restore(
+            url, target, until=until, clock=wrong_clock, progress=on_download, check_progress=check_progress
+        )
     time = made.uploaded_at.isoformat(timespec="milliseconds")
     if as_json:
         print_json(made._asdict() | {"path": str(made.path), "uploaded_at": time})

@@ -18,7 +18,7 @@ from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.configuration import FILE_OPTION, SECTIONS, Configuration
 from kafkalite.errors import missing_extra
-from kafkalite.system import log_lines
+from kafkalite.system import health, log_lines
 
 if TYPE_CHECKING:
     from kafkalite.server.monitoring import BrokerState
@@ -75,8 +75,8 @@ class ServiceCommand(StoreCommand):
         return super().parse_args(ctx, [*(f"--config={name}={text}" for name, text in found.settings.items()), *args])
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, and print its log."""
-        with showing_log(Console(stderr=True), ctx.params.pop("log_level").upper()):
+        """Run the command, print its log, and watch its background services."""
+        with showing_log(Console(stderr=True), ctx.params.pop("log_level").upper()), health.watching():
             return super().invoke(ctx)
 
 

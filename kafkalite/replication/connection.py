@@ -11,7 +11,7 @@
     DATA       leader    commits from a position on; the reply is ACK, once they are on disk
     PING       leader    nothing new; the reply is ACK
     BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as a heartbeat
-    ACK        follower  where its journal ends
+    ACK        follower  where its journal ends; the body is `STALLED` if its disk hangs or is full
     STATUS     anyone    requests a host's status; the reply is STATUS
     FORWARD    follower  who sent a client's request; DATA follows with the request, and the reply is DATA
 
@@ -34,6 +34,8 @@ from kafkalite.system.network import starting_tls
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
 BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
+STALLED: Final = b"stalled"
+"""Earlier releases ignore the body of ACK, and send none."""
 
 HEAD: Final = Struct(">4scQQQI")
 MAGIC: Final = b"klrp"

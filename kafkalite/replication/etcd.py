@@ -5,13 +5,14 @@ through it.
 """
 
 import base64
+import contextlib
 import http.client
 import json
 import os
 import ssl
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from kafkalite.errors import ConfigError
 
@@ -40,10 +41,7 @@ class Etcd:
     def __init__(
         self, urls: Sequence[str], tls: ssl.SSLContext | None = None, user: tuple[str, str] | None = None
     ) -> None:
-        self._urls = [urlsplit(url) for url in urls]
-        for url, parts in zip(urls, self._urls, strict=True):
-            if parts.scheme not in ("http", "https") or not parts.hostname:
-                raise ConfigError(f"--etcd {url!r} is not valid: pass a URL such as http://10.0.0.1:2379")
+        self._urls = list(map(parse_url, urls))
         self._prefix = self._urls[0].path.strip("/") or PREFIX
         self._tls = tls
         self._user = user
@@ -124,6 +122,17 @@ class Etcd:
             self._connections[at] = connection, {"Authorization": answer["token"]}
 
 
+def parse_url(url: str) -> SplitResult:
+    """Parse an `--etcd` URL. Raises `ConfigError`, which does not quote it: it may contain a password."""
+    with contextlib.suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and not {"@", "?"} & set(url):
+            return parts
+    raise ConfigError(
+        "--etcd is not valid: pass a URL such as http://10.0.0.1:2379, and set a user and a password in ETCDCTL_USER"
+    )
+
+
 def existing_etcd(urls: Sequence[str]) -> Etcd:
     """Return a client for an external etcd, configured by the same environment variables as `etcdctl`."""
     given = os.environ.get
@@ -134,7 +143,7 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
             tls.load_cert_chain(certificate, key)
     except OSError as error:
         raise ConfigError(
-            f"ETCDCTL_CACERT={ca}, ETCDCTL_CERT={certificate} and ETCDCTL_KEY={key} do not work: {error}. Set them to "
+            f"ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY do not work: {error.strerror}. Set them to the paths of "
             "existing PEM files"
         ) from None
     name, _, password = given("ETCDCTL_USER", "").partition(":")

@@ -9,8 +9,8 @@ import errno
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -36,19 +36,18 @@ from kafkalite.replication.connection import (
     BUSY,
     COPY,
     HELLO,
-    MAX_GREETING_BYTES,
     STATUS,
     TAIL,
     Connection,
     Message,
-    accept,
     facts,
 )
 from kafkalite.replication.etcd import Etcd, Unanswered, existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.leader import LATE
 from kafkalite.replication.member import Member, addresses, parse_peers
-from kafkalite.replication.node import MANAGE_SECONDS, POLL_SECONDS, Node, refuse_if_incompatible
+from kafkalite.replication.node import POLL_SECONDS, Node, refuse_if_incompatible
+from kafkalite.replication.port import Port
 from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
@@ -62,7 +61,7 @@ from kafkalite.storage.opening import new_copy
 from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import End
 from kafkalite.storage.replacement import locate
-from kafkalite.system import disk
+from kafkalite.system import disk, health
 from kafkalite.system.clock import Deadline, sleep
 
 __all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
@@ -72,6 +71,7 @@ T = TypeVar("T")
 MIN_HOSTS: Final = 3
 NEW_HOST: Final = "waits for all hosts"
 """The role that a host without etcd data reports until etcd responds; see `EtcdProcess`."""
+WAITS_FOR_COPY: Final = "waits for a copy"
 COPY_SECONDS: Final = 30.0
 """Seconds that a host waits for a copy before it checks its own store again."""
 REOPEN_SECONDS: Final = 5.0
@@ -127,7 +127,7 @@ class Host:
         self._secret = secret
         self._is_insecure = insecure
         self._alongside = alongside or contextlib.nullcontext
-        """Entered for as long as the store is open: the uploader of a continuous backup."""
+        """The uploader of a continuous backup. It is closed after the server, and before this host steps down."""
         self._used_ports: set[int] = set()
         self._is_reached = False
         """Whether other machines can reach this host's address."""
@@ -152,10 +152,11 @@ class Host:
         """Return the state for probes and metrics. Any thread may call this."""
         node = self._node
         if node is None:
-            return BrokerState(self._probe.counters, obstacle=f"this host {self._role}")
+            return BrokerState(self._probe.counters, failure=health.failure(), obstacle=f"this host {self._role}")
         state, leader = self._probe.state(), node.leader
         is_restarting = node.changed.is_set() or bool(state.obstacle)
         return state._replace(
+            failure=state.failure or node.failure(),
             obstacle="this host is starting or stopping its server" if is_restarting else node.obstacle(),
             is_leader=leader is not None and node.is_leading,
             has_leader=node.has_leader,
@@ -183,7 +184,7 @@ class Host:
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
         try:
             role = NEW_HOST if self._own_etcd is not None and not self._own_etcd.has_data else "waits for etcd"
-            with self._listening() as listening, self._answering(listening, role):
+            with self._answering(role):
                 self._record(etcd)
             while not self._ending.is_set():
                 if self._run_store(etcd) and not self._ending.is_set():
@@ -196,16 +197,15 @@ class Host:
     def _run_store(self, etcd: Etcd) -> bool:
         """Run with this host's store; return whether it needs a copy of the leader's instead."""
         self._published, self._problem = None, ""
-        with self._listening() as listening:
-            with self._answering(listening, "waits for the cluster"):
-                record = self._record_or_founding(etcd)
+        with self._answering("waits for the cluster"):
+            record = self._record_or_founding(etcd)
             if self._ending.is_set():
                 return False
-            with self._answering(listening, "opens its store"):
-                store = self._open(record)
+            self._role = "opens its store"
+            store = self._open(record)
         if store is None:
             return True
-        with store, self._alongside(store):
+        with store:
             try:
                 return self._participate(store, etcd)
             except CorruptRecordError as error:
@@ -217,38 +217,23 @@ class Host:
 
     # Waiting
 
-    @contextlib.contextmanager
-    def _answering(self, listening: socket.socket, role: str, *, is_copying: bool = False) -> Iterator[None]:
-        """Respond to status requests in a thread for the duration of the block."""
-        is_over, self._role = threading.Event(), role
+    def _answering(
+        self, role: str, on_hello: Callable[[Connection, Message], object] = lambda *_: None
+    ) -> "contextlib.closing[Port]":
+        """Open the replication port for a block in which this host has no node, and respond to status requests."""
 
-        def answer() -> None:
-            while not is_over.is_set():
-                with contextlib.suppress(OSError, ValueError):
-                    accepted, _ = listening.accept()
-                    with accepted, contextlib.closing(accept(accepted, LATE, self._secret)) as connection:
-                        kind = connection.receive(MAX_GREETING_BYTES).kind
-                        if kind == STATUS:
-                            self._send_status(connection, role)
-                        elif kind == HELLO and is_copying:
-                            connection.send(Message(BUSY))
-                is_over.wait(0.01)  # `accept` fails immediately while no descriptor is free
+        def serve(connection: Connection, greeting: Message) -> None:
+            if greeting.kind == HELLO:
+                on_hello(connection, greeting)
+            elif greeting.kind == STATUS:
+                status = facts(
+                    role=self._role, members=addresses(self.members), epoch=self._stored_epoch(),
+                    problem=self._problem, versions=own_versions(),
+                )  # fmt: skip
+                connection.send(Message(STATUS, body=status))
 
-        listening.settimeout(MANAGE_SECONDS)
-        thread = threading.Thread(target=answer, name=f"kafkalite-host-{self.name}", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            is_over.set()
-            thread.join()
-
-    def _send_status(self, connection: Connection, role: str) -> None:
-        status = facts(
-            role=role, members=addresses(self.members), epoch=self._stored_epoch(), problem=self._problem,
-            versions=own_versions(),
-        )  # fmt: skip
-        connection.send(Message(STATUS, body=status))
+        self._role = role
+        return contextlib.closing(Port(self._listening(), self._secret, 2 * LATE, serve))
 
     def _stored_epoch(self) -> int | None:
         """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
@@ -406,41 +391,39 @@ class Host:
         If none connects, return: this host's own replica may be eligible to lead.
         """
         deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
-        self._role = "waits for a copy"
+        turn, outcome = threading.Lock(), Future[None]()
+
+        def on_hello(connection: Connection, hello: Message) -> None:
+            if not turn.acquire(blocking=False):
+                connection.send(Message(BUSY))
+                return
+            try:
+                if not outcome.done() and self._is_copied(connection, hello, etcd):
+                    outcome.set_result(None)
+            except ConfigError as error:
+                outcome.set_exception(error)
+            except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
+                log().warning("%s has not received a copy yet: %s", self.path, str(error))
+                self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
+            finally:
+                self._role = WAITS_FOR_COPY
+                turn.release()
+
         log().warning("%s is waiting for a copy of the leader's store", self.path)
-        with self._listening() as listening:
-            listening.settimeout(POLL_SECONDS)
-            while not self._ending.is_set() and not deadline.passed():
-                try:
-                    accepted, _ = listening.accept()
-                except TimeoutError:
-                    if report.passed():
-                        report = Deadline(None)
-                        self._report_no_leader(listening)
-                    continue
-                try:
-                    with contextlib.closing(accept(accepted, 2 * LATE, self._secret)) as connection:
-                        if self._is_copied(connection, etcd, listening):
-                            return
-                except ConfigError:
-                    raise
-                except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
-                    log().warning("%s has not received a copy yet: %s", self.path, str(error))
-                    self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
-                    accepted.close()
+        with self._answering(WAITS_FOR_COPY, on_hello):
+            while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set() and not deadline.passed():
+                if report.passed() and not turn.locked():
+                    report = Deadline(None)
+                    found = "; ".join(peer_problems(self.members, self.name))
+                    hint = found or "`kafkalite cluster status` shows the other hosts"
+                    log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, hint)
+            turn.acquire()  # a copy in progress finishes, and no other one begins
+        if outcome.done():
+            outcome.result()
 
-    def _report_no_leader(self, listening: socket.socket) -> None:
-        with self._answering(listening, "waits for a copy"):
-            found = peer_problems(self.members, self.name) or ["`kafkalite cluster status` shows the other hosts"]
-        log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, "; ".join(found))
-
-    def _is_copied(self, connection: Connection, etcd: Etcd, listening: socket.socket) -> bool:
-        """Serve one connection; return whether this host should open its store again."""
-        hello, published = connection.receive(MAX_GREETING_BYTES), self._published
-        if hello.kind == STATUS:
-            self._send_status(connection, "waits for a copy")
-        if hello.kind != HELLO:
-            return False
+    def _is_copied(self, connection: Connection, hello: Message, etcd: Etcd) -> bool:
+        """Serve one leader; return whether this host should open its store again."""
+        published = self._published
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
             return False  # etcd knows no such leader
@@ -464,9 +447,8 @@ class Host:
             if kind == AHEAD:
                 raise self._ahead()
             if kind == COPY:
-                with self._answering(listening, "receives a copy", is_copying=True):
-                    keeps_old = published is None and self._has_segments()
-                    copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
+                self._role, keeps_old = "receives a copy", published is None and self._has_segments()
+                copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
         finally:
             self._leader = None
         return kind == COPY
@@ -531,11 +513,12 @@ class Host:
                 self._probe.counters,
             )  # fmt: skip
             try:
-                while True:
-                    node.changed.clear()  # before the check, so that no signal is missed
-                    if self._ending.is_set() or node.ended.is_set():
-                        break
-                    self._serve(store, node)
+                with self._alongside(store):
+                    while True:
+                        node.changed.clear()  # before the check, so that no signal is missed
+                        if self._ending.is_set() or node.ended.is_set():
+                            break
+                        self._serve(store, node)
             finally:
                 self._node, self._role = None, "closes its store"
                 self._probe.detach()
@@ -551,14 +534,16 @@ class Host:
     def _serve(self, store: Store, node: Node) -> None:
         """Serve Kafka clients until this host's role changes."""
         me = self.members[self.name]
-        is_leading = node.is_leading
+        leader = node.leader
+        is_leading = leader is not None and leader.is_open and not leader.ended
 
         def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.answer = answer if is_leading else None
 
         cluster = Replication(
-            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, lambda: _online(node)
-        )
+            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, lambda: _online(node),
+            bool if leader is None else leader.prove,
+        )  # fmt: skip
         tls = None if self._secret is None else self._secret.for_clients
         start = partial(
             Server, store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,

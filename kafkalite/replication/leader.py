@@ -1,11 +1,7 @@
 """Leader: one replica leads for one epoch.
 
 Each commit is flushed locally while one thread per follower sends it. It is published when all in-sync replicas have it
-on disk. The in-sync set changes in this order:
-
-- A replica that has caught up is first waited for, then added in etcd, and only once it has everything that the leader
-  had when it took over.
-- A lagging replica is first removed in etcd, and only then no longer waited for.
+on disk. `in_sync` has the rules; this module adds the threads, the connections and the timeouts.
 
 If anything fails, or the leader reaches neither etcd nor a follower, it steps down. Commits that are in flight then
 have an unknown outcome, which the next leader decides.
@@ -40,6 +36,7 @@ from kafkalite.replication.connection import (
     NEW,
     PING,
     REFUSED,
+    STALLED,
     START,
     Connection,
     Message,
@@ -47,10 +44,12 @@ from kafkalite.replication.connection import (
     facts,
 )
 from kafkalite.replication.etcd import Etcd, Found, Unanswered
+from kafkalite.replication.in_sync import InSync, Progress
 from kafkalite.replication.member import Member
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber, verify
 from kafkalite.replication.versions import own_versions, refusal
+from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage import segment
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.recovery import End, whole_path
@@ -82,27 +81,25 @@ class Leader:
 
     def __init__(
         self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: End, published: End,
-        poll: Callable[[], object], scrubber: Scrubber,
+        poll: Callable[[], object], scrubber: Scrubber, watchdog: Watchdog,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.me = me
         self.record = LeadershipRecord(**found.value)
         self._written = found
-        self.end = end
-        self.found = end
-        """The journal end that must be confirmed before this leader accepts appends."""
-        self.published = published
+        self.rules = InSync(me, self.record.in_sync, end, published)
+        """Changed only under `changed`."""
         self.is_open = False
         self.is_blocked = False
         """Whether etcd is unreachable while a replica lags: a follower that reaches etcd may take over."""
         self.ended = ""
         """Why it stepped down; empty while it leads."""
         self.scrubber = scrubber
+        self._watchdog = watchdog
         self.token = disk.random_bytes(16).hex()
         """Only followers learn it. They present it when they forward a request on behalf of a client."""
         self._begun = self.reached = clock.monotonic()
         """When a follower last answered."""
-        self._waits_for = set(self.record.in_sync)
         self._floor = (0.0, 0)
         self.poll = poll
         """Wakes the node's polling thread."""
@@ -135,23 +132,23 @@ class Leader:
 
     def confirm(self, end: int, chain: int) -> None:
         """See `Leadership`."""
-        deadline = Deadline(CONFIRM_TIMEOUT)
+        deadline, rules = Deadline(CONFIRM_TIMEOUT), self.rules
         try:
-            start = self.end.position
+            start = rules.end.position
             with self.changed:
-                self.end = End(end, chain)
+                rules.end = End(end, chain)
                 self.changed.notify_all()
             self.engine.journal.flush(start, end)
             with self.changed:
-                while not self._is_confirmed(self.end):
+                self._watchdog.record_progress()
+                while self.ended or not rules.publish(rules.end):
                     if self.ended or deadline.passed():
-                        missing = [name for name in self._waits_for if self._acknowledged(name) < end]
                         raise OutcomeUnknownError(
-                            f"the commit was appended, but {', '.join(missing) or 'etcd'} did not confirm "
+                            f"the commit was appended, but {', '.join(rules.missing(end)) or 'etcd'} did not confirm "
                             f"it{': ' + self.ended if self.ended else ''}; the next leader decides its outcome"
                         )
-                    self.changed.wait(deadline.left())
-                self.published = self.end
+                    self.changed.wait(min(IDLE, deadline.left()))
+                    self._watchdog.record_progress()  # a slow follower is no fault of this disk
                 self.changed.notify_all()
         except BaseException as error:
             self.stop(str(error) or type(error).__name__)
@@ -166,18 +163,18 @@ class Leader:
             f"the commit was appended, and will be visible soon; this host could not write it into its index: {error}"
         )
 
-    def _is_confirmed(self, end: End) -> bool:
-        """Return whether all required replicas have the journal up to `end`. Under `changed`."""
-        return (
-            not self.ended
-            and len(self.record.in_sync) >= MIN_IN_SYNC
-            and all(self._acknowledged(name) >= end.position for name in self._waits_for)
-        )
+    def prove(self) -> None:
+        """Return once it is known that no other host led when this call began. Raises `NotLeaderError`.
 
-    def _acknowledged(self, name: str) -> int:
-        if name == self.me:
-            return self.end.position
-        return max((peer.acknowledged for peer in self.peers if peer.copy == name), default=0)
+        That takes one round trip to the followers. If one of them is slow, `manage` asks etcd instead.
+        """
+        with self.changed:
+            self.rules.round = wanted = self.rules.round + 1
+            self.changed.notify_all()
+            self.changed.wait_for(lambda: self.ended or self.rules.is_proved(wanted), ISOLATION_SECONDS)
+            if self.ended or not self.rules.is_proved(wanted):
+                why = self.ended or "neither its followers nor etcd answer"
+                raise NotLeaderError(f"this host may no longer be the leader: {why}")
 
     def _is_late(self, name: str) -> bool:
         """Return whether a replica has taken too long to acknowledge the available data."""
@@ -212,33 +209,25 @@ class Leader:
         }
         return {host_of(self.me): self.me in in_sync and not self.scrubber.damage, **others}
 
-    def has_intact_successor(self) -> bool:
-        """Return whether a replica without known damage could take over."""
+    def reason_to_hand_over(self) -> str:
+        """Return why another replica should lead; empty if this one is fine, or no other would do better."""
         in_sync = self.in_sync_now()
-        return any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers)
+        if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
+            return f"its journal is damaged: {self.scrubber.damage}"
+        able = {peer.copy for peer in self.peers if peer.is_live and peer.can_write and not self._is_late(peer.copy)}
+        return self._watchdog.problem if len(able) >= MIN_IN_SYNC and able.intersection(in_sync) else ""
 
     def open_if_confirmed(self) -> bool:
         """Return True once: when all in-sync replicas have this leader's initial journal."""
         with self.changed:
-            if self.is_open or not self._is_confirmed(self.found):
-                return False
-            self.published = self.found
-            return True
+            return not self.is_open and not self.ended and self.rules.publish(self.rules.found)
 
     def manage(self, etcd: Etcd) -> None:
         """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `Unanswered`."""
-        wanted = list(self.record.in_sync)
         with self.changed:
-            for peer in self.peers:
-                if peer.copy not in wanted and peer.is_live and self._has_caught_up(peer):
-                    self._waits_for.add(peer.copy)
-                    if peer.acknowledged >= max(self.published.position, self.found.position):
-                        wanted.append(peer.copy)
-            for name in [name for name in wanted if self._is_late(name)]:
-                if len(wanted) > MIN_IN_SYNC:
-                    wanted.remove(name)
-            is_late_waited_for = any(self._is_late(name) for name in self._waits_for - set(wanted))
-        if wanted == list(self.record.in_sync) and not is_late_waited_for:
+            caught_up = [peer.copy for peer in self.peers if peer.is_live and self._has_caught_up(peer)]
+            wanted = self.rules.propose(caught_up, set(filter(self._is_late, self.rules.waits_for)))
+        if wanted is None:
             self.is_blocked = False
             self._compare(etcd)
             return
@@ -261,26 +250,29 @@ class Leader:
             return
         with self.changed:
             self.record, self._written = record, found
-            if is_written:
-                self._waits_for = set(record.in_sync)
-            else:  # an earlier request of ours succeeded, or a host was replaced: wait for both sets
-                self._waits_for |= set(record.in_sync)
             self._connect_to({peer.member.name: peer.member for peer in self.peers})
+            self.rules.adopt(record.in_sync, self.peers, is_written=is_written)
             self.changed.notify_all()
         log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
     def _has_caught_up(self, peer: "_Peer") -> bool:
-        return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.end.position
+        return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
 
     def _compare(self, etcd: Etcd) -> None:
         """Periodically check for a newer leader or a replaced host, and record the published position in etcd.
 
         A replica that was rolled back to an earlier state must not become the leader.
         """
-        now, published = clock.monotonic(), self.published
+        with self.changed:
+            now, published, began = clock.monotonic(), self.rules.published, self.rules.round
+            is_awaited = began and not self.rules.is_proved(began)
         noted_at, position = self._floor
-        if now - noted_at > FLOOR_SECONDS:
+        if is_awaited or now - noted_at > FLOOR_SECONDS:
             (found,) = etcd.get(RECORD)
+            if found.value and found.value["term"] == self.record.term:
+                with self.changed:
+                    self.rules.round_in_etcd = began
+                    self.changed.notify_all()
             if found.value and found.value["epoch"] > self.record.epoch:
                 self.stop(f"etcd names another leader: {found.value['leader']}")
             elif found.value and found.value.get("moved", {}) != self.record.moved:
@@ -341,13 +333,14 @@ class _Peer:
         self.is_online = False
         """Whether the host responds, even if it cannot follow yet."""
         self.is_damaged = False
+        self.can_write = False
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
         self._copy_pause = 1.0
         self._reported = ""
         """The last logged reason why this host cannot follow."""
-        self._told = 0
+        self._told = self._round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-to-{member.name}", daemon=True)
 
     @property
@@ -419,7 +412,7 @@ class _Peer:
         if tail.get("got_damage"):
             leader.scrubber.suspect()
         with leader.changed:
-            end, published = leader.end, leader.published
+            end, published = leader.rules.end, leader.rules.published
         common = next((one for one in boundaries[::-1] if self._has(one, end)), None)
         if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
             connection.send(Message(AHEAD, epoch))
@@ -427,7 +420,7 @@ class _Peer:
         if common is None or not copy or not self._can_continue(common, published):
             self._replace(connection, is_ready=not copy)
             return False
-        if copy in leader.record.in_sync and common.position < published.position:
+        if leader.rules.has_lost_data(copy, common.position):
             connection.send(Message(NEW, epoch))
             return False
         if copy not in leader.record.in_sync and not leader.scrubber.damage:
@@ -436,7 +429,8 @@ class _Peer:
         connection.send(Message(START, epoch, published.position, common.position))
         self._take(connection.receive(), common.position)
         with leader.changed:
-            self.copy, self.acknowledged, self._told = copy, common.position, 0
+            self.copy, self._told = copy, 0
+            self._record_answer(common.position, 0)
             self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
         self._is_copying, self._copy_pause = False, 1.0
         return True
@@ -501,22 +495,27 @@ class _Peer:
         return True
 
     def _send_next(self, connection: Connection) -> None:
-        """Send the next commits, a new published position, or a heartbeat."""
-        leader = self._leader
+        """Send the next commits, a new published position, or a heartbeat. Each answer also serves `prove`."""
+        leader, rules = self._leader, self._leader.rules
         with leader.changed:
-            pause = ANNOUNCE if self._told < leader.published.position else IDLE
-            leader.changed.wait_for(lambda: leader.ended or self.acknowledged < leader.end.position, pause)
-            end, published = leader.end.position, leader.published.position
+            pause = ANNOUNCE if self._told < rules.published.position else IDLE
+            leader.changed.wait_for(
+                lambda: leader.ended or self.acknowledged < rules.end.position or self._round < rules.round, pause
+            )
+            end, published, began = rules.end.position, rules.published.position, rules.round
         epoch, at = leader.record.epoch, self.acknowledged
         if at < end:
             start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)
             connection.send(Message(DATA, epoch, published, start, data))
+        elif reason := leader.reason_to_hand_over():  # the node's thread may be waiting for the disk
+            leader.stop(reason)
+            return
         else:
             connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published))
         self._told = published
         self._take(connection.receive(), at)
         with leader.changed:
-            self.acknowledged = at
+            self._record_answer(at, began)
             leader.reached = clock.monotonic()
             if at >= end:
                 self.seen = leader.reached
@@ -525,9 +524,15 @@ class _Peer:
         if not leader.is_open:
             leader.poll()
 
+    def _record_answer(self, position: int, began: int) -> None:
+        self.acknowledged, self._round = position, began
+        if self._is_wanted:
+            self._leader.rules.followers[self] = Progress(self.copy, position, began)
+
     def _take(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
+        self.can_write = answer.body != STALLED
 
 
 def new_term() -> str:

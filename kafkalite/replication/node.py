@@ -1,7 +1,7 @@
 """Node: this host's role in replication, as a follower or as the leader.
 
 One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout decides when it tries,
-and etcd's compare-and-set decides whether it succeeds. Another thread accepts connections from leaders. `_turn` is held
+and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders. `_turn` is held
 for each follower step and each role change.
 
 etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
@@ -25,13 +25,16 @@ Time decides when something is tried, never what is allowed. The rules:
    no leader, and closes a connection after Metadata or FindCoordinator, so that the client tries another broker.
 9. Replace. One compare-and-set gives a host a new address and removes its replica from the in-sync replicas, and only
    if two others remain. A leader adds no replica from an address that the record lacks, and the old host stops.
+10. Read. A leader answers a lookup only after all replicas that it waits for, or etcd, have answered a message that it
+    sent after the lookup arrived.
+11. Hand over. A leader whose disk hangs or is full steps down if an in-sync replica and one more can write.
 
 Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
 etcd, and a replica that lacks it may not lead.
 
-`tests/default/replication/model.py` simulates these rules, and shows that breaking any of them causes harm. Keep it in
-step with them.
+`tests/default/replication/model.py` simulates these rules, and shows that breaking any of them causes harm. It runs the
+code of `in_sync`; keep the rest in step with it.
 """
 
 import contextlib
@@ -52,32 +55,34 @@ from kafkalite.replication.connection import (
     DATA,
     FORWARD,
     HELLO,
-    MAX_GREETING_BYTES,
     NEW,
     REFUSED,
+    STALLED,
     START,
     STATUS,
     TAIL,
     Connection,
     Message,
-    accept,
     connect,
     connect_to_trusted,
     facts,
 )
 from kafkalite.replication.etcd import Etcd, Found, Unanswered
+from kafkalite.replication.in_sync import after_takeover
 from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_term
 from kafkalite.replication.member import Member, addresses
+from kafkalite.replication.port import Port
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
 from kafkalite.replication.versions import own_versions, refusal
+from kafkalite.replication.watchdog import Watchdog
 from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.server.monitoring import Counters
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
 from kafkalite.storage.opening import new_copy
-from kafkalite.system import clock
+from kafkalite.system import clock, health
 
 SILENCE: Final = 3.0
 """Seconds without a message from the leader after which an in-sync replica takes over.
@@ -131,8 +136,6 @@ class Node:
         """Why etcd's last request failed; empty if it succeeded."""
         self._reached = clock.monotonic()
         """When etcd or a leader was last heard from."""
-        self._listening = listening
-        listening.settimeout(POLL_SECONDS)
         self._token = ""
         """See `Leader.token`."""
         self._got_damage = False
@@ -152,12 +155,10 @@ class Node:
         self._follower = Follower(engine)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
-        self._threads = [
-            threading.Thread(target=work, name=f"kafkalite-node-{name}", daemon=True)
-            for work in (self._listen, self._watch)
-        ]
-        for thread in self._threads:
-            thread.start()
+        self.watchdog = Watchdog(engine)
+        self._port = Port(listening, members[name].secret, 2 * LATE, self._serve)
+        self._thread = threading.Thread(target=self._watch, name=f"kafkalite-node-{name}", daemon=True)
+        self._thread.start()
 
     @property
     def others(self) -> dict[str, Member]:
@@ -182,15 +183,13 @@ class Node:
         """Stop the node. The next leader takes over immediately. No thread uses the etcd client afterward."""
         self.ended.set()
         self._poll_now.set()
-        with contextlib.suppress(OSError):
-            self._listening.shutdown(socket.SHUT_RDWR)  # interrupts `accept` on Linux; on macOS it times out
-        self._listening.close()
+        self._port.close()
         with self._turn:
             with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
                 self._step_down("the host is stopping")
             self._leave_session()
-        for thread in self._threads:
-            thread.join()
+        self._thread.join()
+        self.watchdog.close()
         self.scrubber.close()
 
     def _leave_session(self) -> None:
@@ -208,31 +207,10 @@ class Node:
 
     # Following
 
-    def _listen(self) -> None:
-        while not self.ended.is_set():
-            try:
-                accepted, _ = self._listening.accept()
-            except TimeoutError:
-                continue
-            except OSError:  # closed, or no descriptor is free for now
-                self.ended.wait(POLL_SECONDS)
-                continue
-            try:
-                threading.Thread(target=self._serve, args=(accepted,), name="kafkalite-follower", daemon=True).start()
-            except RuntimeError:  # a system limit
-                accepted.close()
-
-    def _serve(self, accepted: socket.socket) -> None:
+    def _serve(self, connection: Connection, hello: Message) -> None:
         """Serve one leader, until another one connects."""
         leader, epoch = "", 0
         try:
-            connection = accept(accepted, 2 * LATE, self.members[self.name].secret)
-        except OSError as error:
-            log().info("%s refused a connection: %s", self.copy, str(error))
-            accepted.close()
-            return
-        try:
-            hello = connection.receive(MAX_GREETING_BYTES)
             if hello.kind == STATUS:
                 connection.send(Message(STATUS, body=facts(**self.status())))
                 return
@@ -251,8 +229,6 @@ class Node:
         except KafkaliteError as error:
             log().warning("%s cannot follow %s: %s", self.copy, leader, str(error))
             clock.sleep(POLL_SECONDS)
-        finally:
-            connection.close()
 
     def _accepts(self, connection: Connection, hello: Message) -> bool:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
@@ -335,13 +311,15 @@ class Node:
                     self._follower.cut(message.position)
                 elif message.kind == DATA and not self._append(message):
                     return
-                connection.send(Message(ACK, epoch, position=self._follower.end.position))
+                state = b"" if self.watchdog.could_lead else STALLED
+                connection.send(Message(ACK, epoch, position=self._follower.end.position, body=state))
                 self._follower.publish(message.published)
 
     def _append(self, data: Message) -> bool:
         """Return False if the bytes fail verification. The damage may be the leader's, so this replica is kept."""
         try:
             self._follower.append(data.position, data.body)
+            self.watchdog.record_progress()
         except CorruptRecordError as error:
             log().warning("%s rejected data that the leader sent: %s", self.copy, str(error))
             self._got_damage = True
@@ -380,8 +358,8 @@ class Node:
                 else:
                     if leader.open_if_confirmed():
                         self._open(leader)
-                    if self.scrubber.damage and leader.has_intact_successor():
-                        leader.stop(f"its journal is damaged: {self.scrubber.damage}")
+                    if reason := leader.reason_to_hand_over():
+                        leader.stop(reason)
                         continue
                     before = leader.record.in_sync
                     leader.manage(self._etcd)
@@ -429,10 +407,9 @@ class Node:
         silence = clock.monotonic() - self._heard[1]
         is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
         is_gone = is_gone or record.leader not in record.in_sync  # its host was replaced
-        if self.scrubber.damage:  # it leads only if no intact replica does: most of its records are still readable
+        if self.scrubber.damage or self.watchdog.problem:  # it leads only if no healthy replica does
             is_gone = silence > REST
-        is_able = clock.monotonic() >= self._rests_until
-        if is_gone and is_able and self.copy in record.in_sync and record.epoch >= self.epoch:
+        if is_gone and clock.monotonic() >= self._rests_until:
             self._take_over(record, found, floor)
 
     def _found_cluster(self, found: Found) -> None:
@@ -452,7 +429,8 @@ class Node:
 
     def _take_over(self, record: LeadershipRecord, found: Found, floor: Found) -> None:
         with self._turn:  # this replica acknowledges nothing from here on
-            if self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
+            in_sync = after_takeover(self.copy, record.leader, record.in_sync)
+            if in_sync is None or self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
             self._leave_session()
             if floor.value and not self._has(*floor.value):
@@ -461,8 +439,6 @@ class Node:
                 )
                 self.engine.set_replica(new_copy(), self.epoch)
                 return
-            rest = [name for name in record.in_sync if name != record.leader or name == self.copy]
-            in_sync = rest if len(rest) >= MIN_IN_SYNC else record.in_sync
             wanted = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
             won = self._replace(found, wanted)
             if won is None:
@@ -474,7 +450,7 @@ class Node:
             self._follower.begin(wanted.epoch)
             self.leader = Leader(
                 self.engine, self.copy, self.others, won, self._follower.end, published, self._poll_now.set,
-                self.scrubber,
+                self.scrubber, self.watchdog,
             )  # fmt: skip
             self.record = self.leader.record
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
@@ -507,7 +483,7 @@ class Node:
         with self._turn:
             if leader.ended:
                 return
-            self._follower.publish(leader.found.position)
+            self._follower.publish(leader.rules.found.position)
             self._counters.record_election(clock.monotonic() - self._elected_at)
             leader.is_open = True
         log().warning(
@@ -524,14 +500,15 @@ class Node:
         if leader is None:
             return
         leader.stop(why)
+        if leader.is_open:
+            leader.is_open = False
+            self.changed.set()  # first, so that clients leave even if a commit hangs
         self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # let a commit in progress finish first
         self._follower = Follower(
             self.engine
         )  # if this fails, it is tried again: the old one lacks this epoch's commits
         self.leader = None
         self._heard = leader.record.epoch, clock.monotonic()
-        if leader.is_open:
-            self.changed.set()
 
     # Forwarding
 
@@ -585,6 +562,10 @@ class Node:
             return self.is_leading
         return record.epoch == self.epoch == epoch != self._suspected and clock.monotonic() - heard_at < SILENCE
 
+    def failure(self) -> str:
+        """Return why this host is not healthy, whatever the others do, without names or addresses."""
+        return self.watchdog.problem or health.failure()
+
     def obstacle(self) -> str:
         """Return why this host is not ready, without names or addresses.
 
@@ -620,7 +601,7 @@ class Node:
             "in_sync": list(map(host_of, in_sync)),
             "copies_in_sync": list(in_sync),
             "is_damaged": bool(damage),
-            "problem": damage or lost or self._etcd_problem() or self._etcd_error,
+            "problem": damage or self.failure() or lost or self._etcd_problem() or self._etcd_error,
         }
 
 

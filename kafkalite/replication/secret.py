@@ -10,6 +10,7 @@ same file. Kafka clients verify the hosts with the certificates alone.
 
 import contextlib
 import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -26,6 +27,7 @@ from kafkalite.system import disk
 DAYS: Final = 36_500
 """How long a certificate is valid: replication must not stop one day because nobody renewed it."""
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
+_CERTIFICATE: Final = re.compile(rf"{BEGIN}[^-]*-----END CERTIFICATE-----\s*")
 MIN_CERTIFICATES: Final = 2
 """In a secret that has an authority."""
 _NEW_AUTHORITY: Final = (
@@ -43,6 +45,8 @@ class Secret:
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = Path(path)
+        if "-----" in str(path):
+            raise ConfigError("--secret has the contents of a PEM file: pass its path instead")
         self.for_clients = server_context(path)
         """TLS for Kafka clients, who have no key."""
         self.accepting = server_context(path)
@@ -56,7 +60,7 @@ class Secret:
     @property
     def certificate(self) -> str:
         """Return only the certificate, in PEM format. It is not secret."""
-        return BEGIN + self.path.read_text(encoding="ascii").partition(BEGIN)[2]
+        return "".join(_CERTIFICATE.findall(self.path.read_text(encoding="ascii")))
 
     def is_valid_for(self, host: str) -> bool:
         """Return whether the certificate names this address, which etcd and Kafka clients check when they connect."""

@@ -84,6 +84,14 @@ class Broker:
         if not self.is_coordinator:
             raise RefusalError(NOT_COORDINATOR, "this broker is not the leader: look up the coordinator again")
 
+    def prove_leadership(self) -> None:
+        """Block until this broker is known to have all commits that were acknowledged before this call.
+
+        A leader that was paused or cut off may have been replaced. Raises `NotLeaderError`.
+        """
+        if self.cluster is not None and self.is_coordinator:
+            self.cluster.prove()
+
     def can_read(self) -> bool:
         """Return whether the event loop can read the index without blocking."""
         return self.engine.can_read_now()

@@ -25,12 +25,20 @@ MAX_MESSAGE_LENGTH: Final = 2000
 """Characters of an error message, which may quote a key."""
 
 
-async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None) -> R | Failure:
-    """Run `work` in a thread if this broker is the leader, and return its result or its error."""
+async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None, *, proves: bool = True) -> R | Failure:
+    """Run `work` in a thread if this broker is the leader, and return its result or its error.
+
+    It sees all commits that were acknowledged before, unless `proves` is false: storing a commit is a proof too.
+    """
+
+    def proved() -> R:
+        call.broker.prove_leadership()
+        return work()
+
     try:
         if not call.broker.is_coordinator:
             raise NotLeaderError("this broker is not the leader: request the metadata again")
-        return await call.broker.threads.call(work, pool or call.pool)
+        return await call.broker.threads.call(proved if proves else work, pool or call.pool)
     except KafkaliteError as error:
         return failure_of(error, call)
 

@@ -7,6 +7,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.listener import SocketListener
 from kafkalite.server.monitoring import BrokerState, Counters
 from kafkalite.storage.engine import Engine
+from kafkalite.system import health
 
 STUCK_SECONDS: Final = 10.0
 """An event loop that is this late fails the liveness probe."""
@@ -37,7 +38,7 @@ class Probe:
         broker, listener = attached
         limit = STOPPING_SECONDS if listener.is_closed else STUCK_SECONDS
         delay = listener.delay_seconds
-        failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else ""
+        failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else health.failure()
         if listener.is_closed:
             return BrokerState(self.counters, failure=failure, obstacle="the server is stopping")
         return BrokerState(

@@ -299,6 +299,12 @@ class Engine:
         """Refuse appends from now on: another process leads the replicated store, or none does."""
         self.committer.leadership = Follows(self.place.path, self._opened.run)
 
+    def check_disk(self, timeout: float) -> None:
+        """Do what a commit needs, without appending: prepare the next segment, and flush. Raises as `commit_all`."""
+        self._prepare(0, Deadline(timeout))
+        fd, _, _held = self.journal.segments.open(segment.number_of(self.positions().tail), write=True)
+        disk.flush(fd)  # not on the journal's descriptor, where this would consume the error that a commit must get
+
     # Segments
 
     def prepare_later(self) -> None:

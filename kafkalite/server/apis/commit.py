@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import cache, partial
 
 from kafkalite.aio.threads import READS, SCANS
-from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError, UnknownPartitionError
+from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError, NotLeaderError, UnknownPartitionError
 from kafkalite.formats.records import envelope, native_check
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
 from kafkalite.formats.records.kafka_v2 import Budget
@@ -61,11 +61,13 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     size = sum(map(len, batches))
     compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
-    commits = await on_leader(call, lambda: _prepare_all(request, call, request_budget(size)), pool)
+    commits = await on_leader(call, lambda: _prepare_all(request, call, request_budget(size)), pool, proves=False)
     if isinstance(commits, Failure):
         return CommitResponse(failure=commits)
     if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
         await broker.commit_queue.submit(queued, size)
+    if broker.cluster is not None and (unproved := [one for one in commits if _is_only_read(one)]):
+        await call.run(_prove, unproved, call)
     if any(one.is_repeat for one in commits):
         results = await call.run(lambda: [_result(one, call) for one in commits])
     else:
@@ -78,6 +80,20 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
         max_request_bytes=broker.settings["socket_request_max_bytes"],
         results=results,
     )
+
+
+def _is_only_read(pending: PendingCommit) -> bool:
+    """Return whether a commit's outcome rests on this leader's state alone, which a newer leader may have changed."""
+    data = pending.data
+    return pending.status == Status.REFUSED or data.validate_only or not (data.batches or data.groups or data.claim)
+
+
+def _prove(commits: list[PendingCommit], call: Call) -> None:
+    try:
+        call.broker.prove_leadership()
+    except NotLeaderError as error:
+        for one in commits:
+            one.status, one.error = Status.NOT_TRIED, error
 
 
 def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[PendingCommit]:

@@ -1,13 +1,14 @@
 """ListOffsets, versions 1 to 11: the offset of the first record since a time, or a partition's first or end offset.
 
 A store has no remote tier. So the earliest local offset is the earliest one, and there is no latest remote offset.
+A replicated store's leader first proves that it still leads, so that a read never ends before an acknowledged record.
 """
 
 from collections import Counter
 from typing import Final
 
 from kafkalite.aio.threads import READS, SCANS
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import KafkaliteError, NotLeaderError
 from kafkalite.formats.schemas.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
@@ -54,6 +55,11 @@ async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsRe
 
 def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     reads_committed = request.isolation_level == READ_COMMITTED
+    refusal = 0
+    try:
+        call.broker.prove_leadership()
+    except NotLeaderError as error:
+        refusal = code_of(error)
     cpu_end = clock.thread_cpu_seconds() + MAX_SEARCH_SECONDS
     counts = Counter((topic.name, one.partition_index) for topic in request.topics for one in topic.partitions)
     topics = [
@@ -61,8 +67,10 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
             name=topic.name,
             partitions=[
                 _one(topic.name, one, call, reads_committed, cpu_end)
-                if counts[topic.name, one.partition_index] == 1
-                else ListOffsetsPartitionResponse(partition_index=one.partition_index, error_code=INVALID_REQUEST)
+                if counts[topic.name, one.partition_index] == 1 and not refusal
+                else ListOffsetsPartitionResponse(
+                    partition_index=one.partition_index, error_code=refusal or INVALID_REQUEST
+                )
                 for one in {one.partition_index: one for one in topic.partitions}.values()
             ],
         )

@@ -148,16 +148,24 @@ class Builder:
         """Where the current segment is in its file."""
 
     def add(self, pieces: Sequence[Piece]) -> None:
+        """Write pieces, which may come from anyone. Raises `CorruptRecordError` for one that is outside its segment."""
         with disk.translated(f"cannot restore {self._place.path}"):
             for position, data in pieces:
                 if not segment.byte_of(position):
                     self._begin(data)
-                assert self._fd is not None, "a journal begins with a header"
-                disk.write(self._fd, [data], self._start + segment.byte_of(position), len(data))
+                at = self._start + segment.byte_of(position)
+                if (
+                    self._fd is None
+                    or segment.number_of(position) != self._headers[-1].number
+                    or at + len(data) > self._end
+                ):
+                    raise CorruptRecordError(f"the backup's bytes for {position:#x} are outside their segment")
+                disk.write(self._fd, [data], at, len(data))
 
     def _begin(self, data: bytes) -> None:
         header = segment.decode_header(data)
-        assert header is not None, "it was valid when its object got a checksum"
+        if header is None or not segment.HEADER_SIZE <= header.size <= segment.BYTE_MASK:
+            raise CorruptRecordError("the backup has a segment without a valid header")
         self._headers.append(header)
         path, self._start = self._staging.file, self._end
         if self._staging.is_directory:
@@ -177,6 +185,8 @@ class Builder:
 
         The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.
         """
+        if not self._headers:
+            raise CorruptRecordError("the backup's snapshot has no segment")
         first = self._headers[0]
         sealed = Superblock(
             State.SEALED, 0, first.store_id, opening.NO_BOOT_ID, 0, 0, 0, 0, 0, era, first.number, *end, 0

@@ -159,7 +159,7 @@ def test_only_flushed_bytes_are_uploaded(site: Site, durability: str) -> None:
     uploader, engine, unflushed = site.uploader(), engine_of(site.store), []
 
     def on_request(step: str) -> None:
-        if step.startswith("put"):
+        if step.startswith("put") and step != "put conditional":
             unflushed.append(engine.positions().tail - engine.positions().durable)
 
     for _ in range(2):

@@ -10,19 +10,25 @@ isolated leader's timeout has passed, it no longer answers as leader (rule 8).
 An operator replaces hosts by empty ones at new addresses, while the old ones keep running. After that, too, what is
 published is on two of the current hosts, unless they lost their disks: the old machines may be erased (rule 9).
 
-`broken` names a rule that the world breaks: then it must come to harm, or the model would prove nothing.
+A read that a leader answers has all that was published when it began (rule 10).
+
+Leaders and takeovers run the product's code, `kafkalite.replication.in_sync`. `broken` names a rule that the world
+breaks, mostly by changing what that code has decided: then it must come to harm, or the model would prove nothing.
 """
 
 import random
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kafkalite.replication.in_sync import InSync, Progress, after_takeover
+from kafkalite.storage.recovery import End
+
 MIN_IN_SYNC = 2
 MAX_MACHINES = 5
 SCENARIOS = ("", "founding", "", "force", "", "isolation", "replacement")
 """What may happen in a world besides the usual failures. Together, these would leave too few commits."""
-Copy = tuple[int, float]
-"""A host's number, and a random name of its copy."""
+Copy = str
+"""A host's number, a colon, and a random name of its copy."""
 
 
 @dataclass(frozen=True)
@@ -30,21 +36,12 @@ class Record:
     """What etcd holds."""
 
     epoch: int
-    leader: Copy | None
+    leader: Copy
     term: float
     in_sync: frozenset[Copy]
     nonce: float = 0
     machines: tuple[int, ...] = (0, 1, 2)
     """The numbers of the current hosts: their addresses."""
-
-
-@dataclass
-class Peer:
-    """What a leader knows of another copy: the connection, and how much it has acknowledged."""
-
-    session: float
-    copy: Copy
-    acknowledged: int
 
 
 @dataclass
@@ -67,9 +64,11 @@ class Host:
     """The nonce of its last request to etcd."""
     record: Record | None = None
     revision: int = 0
-    found: int = 0
-    waits_for: set[Copy] = field(default_factory=set)
-    peers: dict[int, Peer] = field(default_factory=dict)
+    rules: InSync = field(default_factory=lambda: InSync("", (), End(0, 0), End(0, 0)))
+    sessions: dict[int, tuple[float, Copy]] = field(default_factory=dict)
+    """As a leader: the connection to each other host, and its copy."""
+    reads: list[tuple[int, int]] = field(default_factory=list)
+    """As a leader: the round of each unanswered read, and how much was published when it began."""
 
     def restart(self, draw: random.Random) -> None:
         self.role, self.term, self.session, self.asked = "follower", draw.random(), None, None
@@ -80,12 +79,12 @@ class World:
 
     def __init__(self, draw: random.Random, broken: str = "", scenario: str = "") -> None:
         self.draw, self.broken, self.scenario = draw, broken, scenario
-        self.hosts = [Host(number, (number, 0.0), term=draw.random()) for number in range(3)]
+        self.hosts = [Host(number, f"{number}:0", term=draw.random()) for number in range(3)]
         members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
-        self.record, self.revision = Record(0, None, 0, frozenset(members)), 1
+        self.record, self.revision = Record(0, "", 0, frozenset(members)), 1
         self.requests: list[tuple[int, Record, int, float]] = []
         self.answers: list[tuple[int, float, float, bool, Record, int]] = []
-        self.acks: list[tuple[int, int, float, int]] = []
+        self.acks: list[tuple[int, int, float, int, int]] = []
         self.published: list[Any] = ["start"]
         self.appended = 0
         self.tails: dict[int, tuple[int, int, Copy]] = {}
@@ -100,7 +99,7 @@ class World:
         if scenario == "replacement":
             self.etcd_losses = 0
         if scenario == "founding":
-            self.record, self.etcd_losses = Record(0, None, 0, frozenset()), 1
+            self.record, self.etcd_losses = Record(0, "", 0, frozenset()), 1
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
@@ -108,7 +107,7 @@ class World:
         events = (
             (8, self.etcd_takes_a_request), (6, self.an_answer_comes), (4, self.take_over), (11, self.meet),
             (20, self.follow), (18, self.an_ack_comes), (12, self.publish), (10, self.append), (7, self.manage),
-            (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
+            (5, self.read), (2, self.fail), (1, self.lose_disk), (self.etcd_losses, self.etcd_loses_its_data),
             (3 * self.etcd_losses, self.recover), (8 * (self.scenario == "founding"), self.found),
             (0.5 * (self.scenario == "force"), self.force), (2 * (self.scenario == "isolation"), self.isolate),
             (8 * (self.scenario == "isolation"), self.time_out), (2 * (self.scenario == "replacement"), self.replace),
@@ -156,20 +155,21 @@ class World:
         if host.role == "candidate":
             host.role = "follower"
             if is_written:
-                host.role, host.epoch, host.peers = "leader", record.epoch, {}
+                host.role, host.epoch, host.sessions, host.reads = "leader", record.epoch, {}, []
                 host.log.append((record.epoch, "begins"))
-                host.found = len(host.log)
+                host.rules = InSync(host.copy, (), End(len(host.log), 0), End(host.published, 0))
         elif not is_written and record.term != host.term:
             host.restart(self.draw)
         if host.role == "leader":
             host.record, host.revision = record, revision
             if self.broken != "adds a replaced host":
-                host.peers = {number: peer for number, peer in host.peers.items() if number in record.machines}
-            host.waits_for = set(record.in_sync) | (set() if is_written else host.waits_for)
+                host.sessions = {number: one for number, one in host.sessions.items() if number in record.machines}
+            addresses = host.sessions if self.broken == "adds a replaced host" else record.machines
+            host.rules.adopt(sorted(record.in_sync), addresses, is_written=is_written)
 
     def etcd_loses_its_data(self, *_: Host) -> None:
         if self.draw.random() < 0.2:
-            self.record, self.revision, self.tails = Record(0, None, 0, frozenset()), self.revision + 1, {}
+            self.record, self.revision, self.tails = Record(0, "", 0, frozenset()), self.revision + 1, {}
             if self.scenario == "founding" and self.draw.random() < 0.5:  # its data was on the same disk
                 self.set_back(self.hosts[0])
 
@@ -179,7 +179,7 @@ class World:
             return
         if not self.record.epoch or self.draw.random() < 0.05:
             epoch = max(one.epoch for one in self.hosts if one is not missing)
-            record, self.tails = Record(max(epoch, self.record.epoch) + 1000, None, 0, frozenset()), {}
+            record, self.tails = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset()), {}
         elif host.epoch <= self.record.epoch and host is not missing:
             if self.broken != "hosts go on with an old leader during a recovery":
                 host.restart(self.draw)
@@ -198,17 +198,17 @@ class World:
     def force(self, host: Host, _: Host) -> None:
         """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
         epoch = max(self.record.epoch, *(one.epoch for one in self.hosts)) + 1000
-        self.record, self.revision = Record(epoch, None, 0, frozenset([host.copy])), self.revision + 1
+        self.record, self.revision = Record(epoch, "", 0, frozenset([host.copy])), self.revision + 1
         self.is_forced = True
 
     def replace(self, old: Host, _: Host) -> None:
         """`kafkalite cluster replace`. The old host knows nothing of it."""
         record, new = self.record, len(self.hosts)
-        rest = frozenset(copy for copy in record.in_sync if copy[0] != old.number)
+        rest = frozenset(copy for copy in record.in_sync if not copy.startswith(f"{old.number}:"))
         is_needed = len(rest) < MIN_IN_SYNC and self.broken != "replaces a host that is needed"
         if old.number not in record.machines or is_needed or new > MAX_MACHINES - 1:
             return
-        self.hosts.append(Host(new, (new, 0.0), term=self.draw.random()))
+        self.hosts.append(Host(new, f"{new}:0", term=self.draw.random()))
         machines = tuple(new if number == old.number else number for number in record.machines)
         in_sync = record.in_sync if self.broken == "a replaced host stays in sync" else rest
         self.record = replace(record, in_sync=in_sync, machines=machines, nonce=self.draw.random())
@@ -239,11 +239,11 @@ class World:
     def take_over(self, host: Host, _: Host) -> None:
         """Whenever a copy thinks so: no rule depends on time."""
         record = self.record
-        may_lead = host.copy in record.in_sync or self.broken == "anybody may lead"
+        allowed = record.in_sync | {host.copy} if self.broken == "anybody may lead" else record.in_sync
+        rest = after_takeover(host.copy, record.leader, sorted(allowed))
         wants = self.draw.random() < self.calm or all(one.role != "leader" for one in self.hosts)
-        if host.role == "follower" and wants and may_lead and record.epoch >= host.epoch:
-            rest = record.in_sync - {record.leader} | {host.copy}
-            in_sync = rest if len(rest) >= MIN_IN_SYNC and self.draw.random() < 0.8 else record.in_sync
+        if host.role == "follower" and wants and rest is not None and record.epoch >= host.epoch:
+            in_sync = frozenset(rest)
             host.session, host.role, host.revision = None, "candidate", self.revision
             self.ask(host, replace(record, epoch=record.epoch + 1, leader=host.copy, term=host.term, in_sync=in_sync))
 
@@ -265,12 +265,13 @@ class World:
             assert self.is_forced, "a leader lacks what was published"
             other.restart(self.draw)
             return
-        if other.copy in host.record.in_sync and common < host.published:
-            other.copy = other.number, self.draw.random()
+        if host.rules.has_lost_data(other.copy, common):
+            other.copy = f"{other.number}:{self.draw.random()}"
         del other.log[common:]
         session = self.draw.random()
         other.session = host.number, host.term, session
-        host.peers[other.number] = Peer(session, other.copy, common)
+        host.sessions[other.number] = session, other.copy
+        host.rules.followers[other.number] = Progress(other.copy, common)
 
     def follow(self, host: Host, _: Host) -> None:
         """A follower gets some of the journal. Its answer is on the way."""
@@ -278,58 +279,68 @@ class World:
             return
         number, term, session = host.session
         leader = self.hosts[number]
-        peer = None if host.is_isolated or leader.is_isolated else leader.peers.get(host.number)
-        if leader.role == "leader" and leader.term == term and peer and peer.session == session:
+        peer = None if host.is_isolated or leader.is_isolated else leader.sessions.get(host.number)
+        if leader.role == "leader" and leader.term == term and peer and peer[0] == session:
             host.log += leader.log[len(host.log) :][: self.draw.choice((1, 2, 9))]
             host.published = max(host.published, min(len(host.log), leader.published))
             host.has_lost_disk = host.has_lost_disk and len(host.log) < len(self.published)
-            self.acks.append((number, host.number, session, len(host.log)))
+            self.acks.append((number, host.number, session, len(host.log), leader.rules.round))
 
     def an_ack_comes(self, *_: Host) -> None:
         if self.acks:
-            number, other, session, end = self.acks.pop(self.draw.randrange(len(self.acks)))
+            number, other, session, end, began = self.acks.pop(self.draw.randrange(len(self.acks)))
             leader = self.hosts[number]
-            peer = leader.peers.get(other)
-            if leader.role == "leader" and peer is not None and peer.session == session:
-                peer.acknowledged = max(peer.acknowledged, end)
+            current, copy = leader.sessions.get(other, (None, ""))
+            if leader.role == "leader" and current == session:
+                began = leader.rules.round if self.broken == "an earlier answer proves a read" else began
+                leader.rules.followers[other] = max(leader.rules.followers[other], Progress(copy, end, began))
 
     def append(self, host: Host, _: Host) -> None:
-        if host.role == "leader" and host.published >= host.found:
+        if host.role == "leader" and host.published >= host.rules.found.position:
             self.appended += 1
             host.log.append((host.epoch, self.appended))
 
     def publish(self, host: Host, _: Host) -> None:
-        if host.role != "leader" or host.record is None or len(host.record.in_sync) < MIN_IN_SYNC:
-            return
-        have = {peer.copy: peer.acknowledged for peer in host.peers.values()} | {host.copy: len(host.log)}
-        end = min(have.get(copy, 0) for copy in host.waits_for)
-        if end > host.published:
+        first = max(host.published + 1, host.rules.found.position)
+        ends = range(len(host.log), first - 1, -1) if host.role == "leader" else ()
+        if end := next((end for end in ends if host.rules.publish(End(end, 0))), 0):
             is_same = self.published[:end] == host.log[: min(end, len(self.published))]
             assert is_same or self.is_forced, "published bytes changed"
             host.published = end
             self.published += host.log[len(self.published) : end]
+            if not self.has_lost_disks:
+                assert sum(one.log[:end] == host.log[:end] for one in self.hosts) >= MIN_IN_SYNC, "on one host only"
+
+    def read(self, host: Host, _: Host) -> None:
+        """The leader answers the reads that it may, and gets another one. Sometimes it also asks etcd."""
+        if host.role != "leader":
+            return
+        rules = host.rules
+        for began, published in host.reads:
+            if rules.is_proved(began) and not self.is_forced:
+                assert host.published >= published, "a stale read"
+        host.reads = [one for one in host.reads[-3:] if not rules.is_proved(one[0])]
+        rules.round += 1
+        host.reads.append((rules.round, len(self.published)))
+        if self.draw.random() < 0.3 and self.record.term == host.term:
+            rules.round_in_etcd = rules.round
 
     def manage(self, host: Host, _: Host) -> None:
-        """Remove a copy from `in_sync`, or add one."""
+        """Any replica may seem late, or to have caught up."""
         if host.role != "leader" or host.record is None:
             return
-        in_sync = set(host.record.in_sync)
-        if self.draw.random() < 0.5 and len(in_sync) > MIN_IN_SYNC:
-            in_sync.discard(self.draw.choice(sorted(in_sync - {host.copy})))
+        rules, found, before = host.rules, host.rules.found, set(host.rules.waits_for)
+        late = [copy for copy in sorted(before - {host.copy}) if self.draw.random() < 0.3]
+        caught_up = [copy for _, copy in host.sessions.values() if copy not in late and self.draw.random() < 0.6]
+        if self.broken == "adds without what it found":
+            rules.found = rules.published
+        wanted, rules.found = rules.propose(caught_up, late), found
+        if self.broken == "adds before it waits":
+            rules.waits_for = before
+        if wanted is not None:
             if self.broken == "stops waiting before etcd knows":
-                host.waits_for &= in_sync
-        else:
-            new = [peer for peer in host.peers.values() if peer.copy not in in_sync]
-            if not new:
-                return
-            peer = self.draw.choice(new)
-            if self.broken != "adds before it waits":
-                host.waits_for.add(peer.copy)
-            is_all = self.broken == "adds without what it found"
-            if peer.acknowledged < (host.published if is_all else max(host.published, host.found)):
-                return
-            in_sync.add(peer.copy)
-        self.ask(host, replace(host.record, in_sync=frozenset(in_sync)))
+                rules.waits_for &= set(wanted)
+            self.ask(host, replace(host.record, in_sync=frozenset(wanted)))
 
     # Failing
 
@@ -352,4 +363,4 @@ class World:
         del host.log[self.draw.randrange(1, len(host.log) + 1) :]
         host.epoch, host.published = self.draw.choice((0, host.epoch)), 1
         if self.broken != "an older copy keeps its name":
-            host.copy = host.number, self.draw.random()
+            host.copy = f"{host.number}:{self.draw.random()}"

@@ -69,8 +69,7 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
     etcd = Mock()
     etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     stranger = Mock()
-    stranger.receive.return_value = Message(HELLO, epoch, body=facts(leader="b:1", store="id"))
-    assert not host._is_copied(stranger, etcd, Mock())
+    assert not host._is_copied(stranger, Message(HELLO, epoch, body=facts(leader="b:1", store="id")), etcd)
     assert not stranger.send.called
 
 

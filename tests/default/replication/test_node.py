@@ -100,7 +100,7 @@ def lead(node: Node) -> None:
     """Take over, and wait for no other host."""
     take_over(node)
     assert node.leader is not None
-    node.leader._waits_for = {node.copy}
+    node.leader.rules.waits_for = {node.copy}
 
 
 def test_a_host_that_ends_does_not_take_over_any_more(node: Node, etcd: Mock) -> None:
@@ -303,7 +303,7 @@ def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
     leader, ends = node.leader, []
     for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
         store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
-        ends.append(leader.end)
+        ends.append(leader.rules.end)
     assert len({segment.number_of(one.position) for one in ends}) == 4
     store.topic("freed").delete_records({0: 2})
     peer, era = leader.peers[0], leader.record.epoch
@@ -315,7 +315,7 @@ def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
         (End(ends[3].position, 1), era, True),
         (End(ends[3].position + 64, 1), era, True),
     ]
-    assert [peer._lacks(end, of_era, leader.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]
+    assert [peer._lacks(end, of_era, leader.rules.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]
 
 
 def test_an_incompatible_leader_is_refused_before_its_epoch_is_promised(

@@ -1,0 +1,69 @@
+"""Watchdog: proves every second that a replica can write.
+
+Heartbeats show only that a process runs. So a thread does what a commit needs: it takes the locks, prepares the next
+segment, and flushes the journal. A disk that hangs or is full then shows as an attempt that does not succeed.
+"""
+
+import threading
+from typing import Final
+
+from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
+from kafkalite.storage.engine import Engine
+from kafkalite.system import clock
+
+CHECK_SECONDS: Final = 1.0
+STALL_SECONDS: Final = 6.0
+"""A replica that has not been able to write for this long fails its health checks, and hands over if it leads."""
+
+
+class Watchdog:
+    """A thread that checks one store until `close`."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._since: float | None = None
+        """When the attempts began that have not succeeded yet."""
+        self._progress_at = 0.0
+        self._error = ""
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="kafkalite-watchdog", daemon=True)
+        self._thread.start()
+
+    def record_progress(self) -> None:
+        """Record that a commit is flushed. The time in which it holds the locks is no stall."""
+        self._progress_at = clock.monotonic()
+
+    def _stalled_seconds(self) -> float:
+        since = self._since
+        return 0.0 if since is None else clock.monotonic() - (since if self._error else max(since, self._progress_at))
+
+    @property
+    def problem(self) -> str:
+        """Why this replica cannot write, without names or paths; empty if it can, or has only just failed to."""
+        if self._stalled_seconds() < STALL_SECONDS:
+            return ""
+        return self._error or "its writes hang: check the disk and the kernel log"
+
+    @property
+    def could_lead(self) -> bool:
+        """Whether it can write. This is stricter than `problem`: the disks of all replicas may fill up together."""
+        return not self._error and self._stalled_seconds() < STALL_SECONDS / 2
+
+    def close(self) -> None:
+        """Stop the thread, and wait for it."""
+        self._closing.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while not self._closing.wait(CHECK_SECONDS):
+            self._since = self._since or clock.monotonic()
+            try:
+                self._engine.check_disk(CHECK_SECONDS)
+            except StoreBusyError:
+                pass
+            except StoreFullError:
+                self._error = "its disk is full: free space, or delete records"
+            except (KafkaliteError, OSError):
+                self._error = "its writes fail: check the disk and the kernel log"
+            else:
+                self._since, self._error = None, ""
