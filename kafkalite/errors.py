@@ -87,7 +87,7 @@ class StorePermissionError(KafkaliteError, PermissionError):
 
 
 class StoreLocationError(KafkaliteError, OSError):
-    """The store cannot be used safely here: a network file system, a hard link, or another PID namespace."""
+    """The store cannot be used safely here: a network file system, a link among its files, or another PID namespace."""
 
     fix = "Put the store on a local disk and open it from one PID namespace, under one name."
 

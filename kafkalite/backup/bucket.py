@@ -67,7 +67,7 @@ class Bucket:
 
     def _store(self, *, create: bool = False) -> Any:
         if self._opened is None:
-            root = Path(url2pathname(urlsplit(self.url).path))
+            root = Path(url2pathname(urlsplit(self.url).path)).resolve()
             if create:
                 disk.make_directory(root, 0o700)  # obstore's files do not have the store's permissions
                 disk.flush_directory(root.parent)

@@ -42,10 +42,12 @@ class IndexMap:
         self._lock = Lock("index's resize")
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
+        if read_only or (create and disk.path_identity(path)):  # LMDB itself would open whatever has this name
+            disk.close(disk.open_file(path, write=not read_only))
         if not read_only:
             _reserve_lock_file(path)
         if not (read_only or create):
-            self._file = disk.OpenFile(disk.open_file(path, write=True))
+            self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
             self._lock = Lock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
         try:

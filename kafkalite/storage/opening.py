@@ -140,12 +140,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
         for one in new[1:]:  # `_create` flushes the first
             disk.flush_directory(one.parent)
     writable = not read_only or disk.may_write(place.file)
-    fd = disk.open_file(place.file, write=writable, create=create and writable, mode=NEW_STORE_MODE)
-    links = disk.link_count(fd)
-    if links > 1:
-        disk.close(fd)
-        raise StoreLocationError(f"{place.file} has {links} hard links: remove the others, or copy the store")
-    return fd
+    return disk.open_file(place.file, write=writable, create=create and writable, mode=NEW_STORE_MODE)
 
 
 def _check_is_store_file(place: Place) -> None:

@@ -122,7 +122,12 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if "://" in text or not exists:
         _refuse_non_path(text)
     # In this order, the answer stays the same if another process creates the store meanwhile.
-    if path.is_dir() if exists else text.endswith(("/", os.sep)) or not path.suffix:
+    return place_at(path, is_directory=path.is_dir() if exists else text.endswith(("/", os.sep)) or not path.suffix)
+
+
+def place_at(path: Path, *, is_directory: bool) -> Place:
+    """Return the place at a path that kafkalite has derived from a store's. Unlike `resolve`, this follows no link."""
+    if is_directory:
         return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
     return Place(
         path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False

@@ -4,6 +4,9 @@ Every file operation of the engine goes through a function here, so a test can c
 the process at one. If set, `on_step` is called with the step's name before each step that changes anything, and
 `on_read_step` before each one that only opens, maps or reads a file. An exception from either hook is treated as a
 system error.
+
+Whoever made a store's directory may be a stranger, so nothing here opens, creates or removes a file through a symbolic
+link, or writes to one that has a second name. A store's own path may be a link, which `place.resolve` has followed.
 """
 
 import contextlib
@@ -69,6 +72,7 @@ _SHARING_VIOLATION: Final = 32
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
+_LINK_FIX: Final = "kafkalite follows no links inside or beside a store: remove it, or put the file itself in its place"
 _KEPT_ERRORS: Final = (KafkaliteError, FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError)
 
 
@@ -94,6 +98,8 @@ def translate_error(error: OSError, doing: str) -> Exception:
     problem = f"{doing}: {error.strerror or error}"
     if getattr(error, "winerror", 0) == _SHARING_VIOLATION:
         return StoreBusyError(f"{doing}: another program has the file open: close it there, then try again")
+    if error.errno == errno.ELOOP:
+        return StoreLocationError(f"{doing}: {error.filename} is a symbolic link, and {_LINK_FIX}")
     if error.errno in _FULL_ERRNOS:
         return StoreFullError(f"{problem}: free space, then try again")
     if error.errno in _DESCRIPTOR_ERRNOS:
@@ -169,26 +175,47 @@ class Access(NamedTuple):
 grant = native.grant
 
 
+def refuse_links(*paths: Path) -> None:
+    """Raise `StoreLocationError` if one of these paths is a link."""
+    for path in filter(native.is_link, paths):
+        raise StoreLocationError(f"{path} is a symbolic link, and {_LINK_FIX}")
+
+
 def open_file(
-    path: Path, *, write: bool, create: bool | Access = False, directory: int | None = None, mode: int = 0o600
-) -> int:
-    """Open a file, and return a descriptor that is closed on exec.
+    path: Path, *, write: bool, create: bool | Access = False, directory: int | None = None, mode: int = 0o600,
+    is_known: bool = False,
+) -> int:  # fmt: skip
+    """Open a regular file, and return a descriptor that is closed on exec.
 
     With `create`, a missing file is created with that access, or else with `mode`. With `directory`, a descriptor, the
     file's name is resolved in that directory, even if it was moved. The same applies to `unlink` and `flush_directory`.
+    A file with several hard links is opened for writing only if it `is_known`, by its contents, to be the store's.
     """
-    flags = os.O_RDWR if write else os.O_RDONLY
+    flags, may_have_links = os.O_RDWR if write else os.O_RDONLY, is_known or not write
+    if directory is None:
+        refuse_links(path.parent)
     with translated(f"cannot open {path}"):
         if not create:
             read_step(f"open {path.name}")
-            return native.open_file(path, flags, mode, directory)
+            return _verified(native.open_file(path, flags, mode, directory), path, may_have_links)
         step(f"create {path.name}")
         if isinstance(create, Access):
             with contextlib.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)
                 return fd
-        return native.open_file(path, flags | os.O_CREAT, mode, directory)
+        return _verified(native.open_file(path, flags | os.O_CREAT, mode, directory), path, may_have_links)
+
+
+def _verified(fd: int, path: Path, may_have_links: bool) -> int:
+    """Return the descriptor, unless it is of a device or a pipe, or a write would also change another name's file."""
+    status = os.fstat(fd)
+    if stat.S_ISREG(status.st_mode) and (may_have_links or status.st_nlink <= 1):
+        return fd
+    close(fd)
+    if not stat.S_ISREG(status.st_mode):
+        raise StoreLocationError(f"{path} is not a regular file: remove it, or copy the store")
+    raise StoreLocationError(f"{path} has {status.st_nlink} hard links: remove the others, or copy the store")
 
 
 def close(fd: int) -> None:
@@ -246,7 +273,7 @@ def flush_directory(path: Path, directory: int | None = None) -> None:
         if directory is not None:
             native.flush_directory(directory)
             return
-        fd = native.open_directory(path)
+        fd = native.open_directory(path.resolve(), None)
         try:
             native.flush_directory(fd)
         finally:
@@ -324,9 +351,9 @@ def identity(fd: int) -> tuple[int, int]:
 
 
 def path_identity(path: Path) -> tuple[int, int] | None:
-    """Return the (device, inode) of the file at a path, or None."""
+    """Return the (device, inode) of the file or the link at a path, or None."""
     try:
-        return _identity(path.stat())
+        return _identity(path.lstat())
     except (FileNotFoundError, NotADirectoryError):
         return None
 
@@ -360,19 +387,23 @@ def link_count(fd: int) -> int:
 
 
 def rename(source: Path, target: Path) -> None:
+    refuse_links(source, source.parent, target.parent)
     with translated(f"cannot rename {source}"):
         step(f"rename {source.name}")
         native.rename(source, target)
 
 
 def unlink(path: Path, directory: int | None = None) -> None:
-    """Remove a file if it exists."""
+    """Remove a file or a link if it exists."""
+    if directory is None:
+        refuse_links(path.parent)
     with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError):
         step(f"unlink {path.name}")
         native.unlink(path, directory)
 
 
 def make_directory(path: Path, mode: int = 0o775) -> None:
+    refuse_links(path)
     with translated(f"cannot create the directory {path}"):
         step(f"mkdir {path.name}")
         try:
@@ -383,24 +414,37 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
             raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
 
 
-def remove_files(directory: Path, keep: str = "") -> None:
-    """Remove a directory recursively, except for the entry named `keep`. Entries that cannot be removed are left."""
-    with contextlib.suppress(OSError):
-        for entry in list(directory.iterdir()):
-            with contextlib.suppress(OSError):
-                if entry.name == keep:
-                    continue
-                if entry.is_dir():
-                    remove_files(entry)
-                else:
-                    native.unlink(entry, None)
-        directory.rmdir()
+def remove_files(path: Path, keep: str = "", directory: int | None = None) -> None:
+    """Remove a file, a link, or a directory tree except for its entry `keep`. What cannot be removed is left."""
+    with contextlib.suppress(OSError, RecursionError):
+        try:
+            fd = native.open_directory(path, directory)
+        except OSError:
+            native.unlink(path, directory)
+            return
+        try:
+            for name in set(native.names_in(fd)) - {keep}:
+                remove_files(path / name, directory=fd)
+        finally:
+            os.close(fd)
+        path.rmdir()
+
+
+def remove_tree(path: Path) -> None:
+    """Like `remove_files`, but raise an error if anything is left."""
+    refuse_links(path.parent)
+    with translated(f"cannot remove {path}"):
+        step(f"rmtree {path.name}")
+        remove_files(path)
+        if path_identity(path):
+            raise PermissionError(errno.EACCES, "some of it cannot be removed")
 
 
 def open_directory(path: Path) -> int:
+    refuse_links(path, path.parent)
     with translated(f"cannot open {path}"):
         read_step(f"open {path.name}")
-        return native.open_directory(path)
+        return native.open_directory(path, None)
 
 
 def names_in(directory: int) -> list[str]:
@@ -558,6 +602,7 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
 
 def rename_new(source: Path, target: Path) -> None:
     """Rename a file without replacing anything. Raises `FileExistsError` if the target exists."""
+    refuse_links(source, source.parent, target.parent)
     step(f"rename {source.name}")
     if native.rename_new(source, target):
         return

@@ -60,9 +60,13 @@ class Platform(Protocol):
         """Say why a path cannot name a file, or would name another one than it seems to. Otherwise return ""."""
 
     def open_file(self, path: Path, flags: int, mode: int, directory: int | None, /) -> int:
-        """Open a file with the flags of `os.open`. Others may rename or delete it while it is open."""
+        """Open a file with the flags of `os.open`, but not a link (ELOOP). Others may rename or delete it meanwhile."""
 
-    def open_directory(self, path: Path, /) -> int: ...
+    def open_directory(self, path: Path, directory: int | None, /) -> int:
+        """Open a directory, but not a link to one."""
+
+    def is_link(self, path: Path, /) -> bool:
+        """Return whether a name stands for another one: a symbolic link, or on Windows also a junction."""
 
     def stat_entry(self, directory: int, name: str, /) -> os.stat_result: ...
 

@@ -26,7 +26,7 @@ assert sys.platform != "win32"
 __all__ = [
     "how_to_resume", "path_problem", "OPEN_FILE_LIMIT",
     "address_space_limit", "can_map", "how_to_grant", "is_read_only_mount", "may_access", "user_name",
-    "at_fork", "file_size", "grant", "grant_all", "is_running", "listen", "monotonic", "names_in",
+    "at_fork", "file_size", "grant", "grant_all", "is_link", "is_running", "listen", "monotonic", "names_in",
     "notify", "open_directory", "open_file", "open_file_limit", "pread", "raise_open_file_limit", "rename", "space",
     "stat_entry", "unlink", "used_bytes", "user_id",
 ]  # fmt: skip
@@ -38,6 +38,7 @@ OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
 user_id = os.geteuid
 may_access = os.access
+is_link = os.path.islink
 at_fork = os.register_at_fork
 monotonic = time.monotonic
 
@@ -73,11 +74,12 @@ def path_problem(text: str) -> str:
 
 
 def open_file(path: Path, flags: int, mode: int, directory: int | None) -> int:
+    flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY  # opening a named pipe would wait for its other end
     return os.open(path if directory is None else path.name, flags, mode, dir_fd=directory)
 
 
-def open_directory(path: Path) -> int:
-    return os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+def open_directory(path: Path, directory: int | None) -> int:
+    return open_file(path, os.O_RDONLY | os.O_DIRECTORY, 0, directory)
 
 
 def stat_entry(directory: int, name: str) -> os.stat_result:
@@ -174,7 +176,7 @@ def grant_all(path: Path, access: "Access", directory: int | None = None) -> Non
         if not is_directory and (status.st_nlink > 1 or (status.st_mode & 0o777, *status[4:6]) == wanted):
             return
         if is_directory or stat.S_ISREG(status.st_mode) or stat.S_ISFIFO(status.st_mode):
-            fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
+            fd = open_file(path, os.O_RDONLY, 0, directory)
             try:
                 if os.path.samestat(status, os.fstat(fd)):
                     grant(fd, access)
@@ -191,8 +193,7 @@ class Fifo:
     """A named pipe, opened for reading and writing: it then never reports an end of file, and never causes SIGPIPE."""
 
     def __init__(self, directory: int, name: str) -> None:
-        flags = os.O_RDWR | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_NOCTTY
-        self._file = io.FileIO(os.open(name, flags, dir_fd=directory), "r+")
+        self._file = io.FileIO(open_file(Path(name), os.O_RDWR, 0, directory), "r+")
         self.fileno, self.close, self.send = self._file.fileno, self._file.close, self._file.write
         status = os.fstat(self.fileno())
         if not stat.S_ISFIFO(status.st_mode) or status.st_nlink > 1:  # another user may control the directory

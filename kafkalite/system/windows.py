@@ -82,6 +82,8 @@ _FAIL_IMMEDIATELY, _EXCLUSIVE = 1, 2
 _SET_SPARSE, _SET_ZERO_DATA = 0x900C4, 0x980C8
 _ACCESS_DENIED, _SHARING_VIOLATION, _HANDLE_EOF, _USER_MAPPED_FILE = 5, 32, 38, 1224
 _WRITE_PROTECT: Final = 19
+_NAME_SURROGATE: Final = 0x2000_0000
+"""Set in the reparse tags of symbolic links and junctions, and not in those of compressed or deduplicated files."""
 _CANNOT_PUNCH: Final = (1, 50, 87)
 """ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED and ERROR_INVALID_PARAMETER."""
 _ERRNOS: Final = {8: errno.ENOMEM, 39: errno.ENOSPC, 223: errno.EFBIG, 1295: errno.EDQUOT}
@@ -106,6 +108,8 @@ def _error(path: Path | None = None) -> OSError:
 
 
 def _opened(path: Path, access: int, how: int = _OPEN_EXISTING, flags: int = 0) -> int:
+    if is_link(path):
+        raise OSError(errno.ELOOP, "it is a link", os.fspath(path))
     handle: int = _create(os.fspath(path), access, _SHARE_ALL, None, how, flags, None)
     if handle == _INVALID_HANDLE:
         error = _error(path)
@@ -159,7 +163,15 @@ def open_file(path: Path, flags: int, _mode: int, directory: int | None) -> int:
     return _descriptor(_opened(_entry(path, directory), access, how), flags & os.O_RDWR)
 
 
-def open_directory(path: Path) -> int:
+def is_link(path: Path) -> bool:
+    try:
+        return bool(path.lstat().st_reparse_tag & _NAME_SURROGATE)
+    except OSError:
+        return False
+
+
+def open_directory(path: Path, directory: int | None) -> int:
+    path = _entry(path, directory)
     if path.is_file():
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), os.fspath(path))
     return _descriptor(_opened(path, _READ, flags=_BACKUP_SEMANTICS), os.O_RDONLY)
@@ -271,7 +283,7 @@ def rename_new(source: Path, target: Path) -> bool:
 def unlink(path: Path, directory: int | None) -> None:
     """Rename first: a plain deletion refuses a mapped file, and may leave the name of an open one taken."""
     path = _entry(path, directory)
-    if path.is_dir():
+    if path.is_dir() and not is_link(path):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(path))
     deleted = path.with_name(f"{os.urandom(8).hex()}.deleted")
     rename_new(path, deleted)
@@ -280,6 +292,9 @@ def unlink(path: Path, directory: int | None) -> None:
 
 def _delete(path: Path) -> None:
     with contextlib.suppress(OSError):  # its deletion is already pending
+        if is_link(path):
+            path.unlink()
+            return
         path.chmod(0o666)  # a file with the read-only attribute cannot be deleted
         _close(_opened(path, _DELETE, flags=_DELETE_ON_CLOSE))
 

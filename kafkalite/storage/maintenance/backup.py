@@ -27,7 +27,6 @@ removes none meanwhile, the backup shares CLEANER from before its snapshot to th
 
 import contextlib
 import os
-import shutil
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -48,7 +47,7 @@ from kafkalite.storage import frame, index, recovery, segment, superblock
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.recovery import End
 from kafkalite.storage.replacement import locate
 from kafkalite.storage.segment import Header
@@ -156,7 +155,8 @@ def staging_for(place: Place, access: disk.Access | None) -> Iterator[Place]:
         _clear(directory)
         if access is not None:
             permissions.correct(directory, access)
-        staging = resolve(directory / (STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"))
+        name = STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"
+        staging = place_at(directory / name, is_directory=place.is_directory)
         disk.make_directory(staging.directory)
         yield staging
     finally:
@@ -211,11 +211,7 @@ def _remove(directory: Path) -> None:
 def _clear(directory: Path) -> None:
     """Remove what a backup left, except the lock. Other files stay."""
     for entry in directory.glob(f"{STORE_NAME}*"):
-        if entry.is_dir() and not entry.is_symlink():
-            disk.step(f"rmtree {entry.name}")
-            shutil.rmtree(entry)
-        else:
-            disk.unlink(entry)
+        disk.remove_tree(entry)
 
 
 def rename_into_place(staging: Place, place: Place) -> None:

@@ -174,7 +174,7 @@ def matches_index(place: Place, found: Superblock) -> list[str]:
             return ["the index belongs to another store, or to an earlier state of this one"]
     finally:
         disk.close(fd)
-    command = [sys.executable, "-c", f"from {__name__} import probe; probe()", str(place.path)]
+    command = [sys.executable, "-P", "-c", f"from {__name__} import probe; probe()", str(place.path)]
     child = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROBE_TIMEOUT)  # noqa: S603
     if child.returncode == 0:
         return []

@@ -33,7 +33,6 @@ from kafkalite.errors import (
     NotAStoreError,
     StoreBusyError,
     StoreFailedError,
-    StoreLocationError,
     StoreNotFoundError,
     StoreVersionError,
 )
@@ -54,7 +53,7 @@ from kafkalite.storage.maintenance.salvage import (
     salvage_whole,
 )
 from kafkalite.storage.opening import NO_BOOT_ID
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.segment import Header
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import disk, permissions
@@ -201,8 +200,6 @@ def alone(place: Place) -> Iterator[Callable[[], None]]:
         if place.file.exists():  # without its superblock no process can open it
             fd = disk.open_file(place.file, write=True)
             held.callback(disk.close, fd)
-            if disk.link_count(fd) > 1:
-                raise StoreLocationError(f"{place.file} has several hard links: remove the others, or copy the store")
             locks = Locks(fd)
             locks.recover.take(LOCK_TIMEOUT)
             held.callback(locks.recover.release)
@@ -297,7 +294,8 @@ def _rebuild(place: Place, report: RepairReport, progress: Progress | None, rele
 @contextlib.contextmanager
 def new_store(place: Place) -> Iterator[Place]:
     """Provide the empty place of a store's replacement. An error removes it, unless an intent file may need it."""
-    work = _like(place, place.replacement)
+    work = place_at(place.replacement, is_directory=place.is_directory)
+    disk.refuse_links(work.path)
     remove(work)
     try:
         yield work
@@ -320,18 +318,14 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
 
 def beside(place: Place, suffix: str) -> Place:
     """Return a place next to the store's, in the same layout."""
-    return _like(place, f"{place.path}{suffix}")
-
-
-def _like(place: Place, path: Path | str) -> Place:
-    return resolve(f"{path}{os.sep if place.is_directory else ''}")
+    return place_at(Path(f"{place.path}{suffix}"), is_directory=place.is_directory)
 
 
 def _free_place(place: Place) -> Place:
     number = 1
     while True:
         found = beside(place, f".damaged-{number}")
-        if not any(path.exists() for path in (found.path, found.index, found.index_lock)):
+        if not any(disk.path_identity(path) for path in (found.path, found.index, found.index_lock)):
             return found
         number += 1
 

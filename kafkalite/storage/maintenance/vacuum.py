@@ -14,7 +14,7 @@ from kafkalite.storage import replacement, segment
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.salvage import Progress, Rescued, Salvage
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.removal import Removed
 from kafkalite.system import disk
 
@@ -63,7 +63,7 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
         if disk.path_size(work.file) + segment.FIRST_SIZE >= before:  # its first opening adds a segment
             repair.remove(work)
             return VacuumReport(before, before)
-        replacement.replace(place, resolve(place.vacuumed), release)
+        replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
     repair.open_once(place)
     return VacuumReport(before, disk.path_size(place.file))
 

@@ -19,6 +19,7 @@ from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import repair as repair_module
 from kafkalite.storage.maintenance.salvage import Damage, Lost
 from kafkalite.storage.maintenance.segment_space import _rewrite
+from kafkalite.storage.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,
@@ -115,7 +116,7 @@ def test_a_missing_index_is_built_anew(path: Path, tmp_path: Path) -> None:
 
 def test_an_index_whose_pages_are_damaged_is_built_anew(path: Path) -> None:
     shop(path)
-    file = repair_module.resolve(path).index
+    file = resolve(path).index
     for at in (0, 16, 4096, 9000, 20_000):
         data = bytearray(file.read_bytes())
         data[at : at + 3000] = os.urandom(len(data[at : at + 3000]))
@@ -309,7 +310,7 @@ def test_a_damaged_log_id_names_no_new_log(path: Path) -> None:
 def test_without_superblock_the_segments_tell_whose_they_are(path: Path) -> None:
     before = read(shop(path))
     store_id = state_of(path).store_id
-    file = repair_module.resolve(path).file
+    file = resolve(path).file
     with file.open("r+b") as stream:
         stream.write(os.urandom(superblock.SIZE))
     report = reported(path)
@@ -328,7 +329,7 @@ def test_a_missing_superblock_file(tmp_path: Path) -> None:
 
 def test_one_damaged_slot_is_written_anew(path: Path) -> None:
     shop(path)
-    flip_file(repair_module.resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
+    flip_file(resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
     report = reported(path)
     assert report.outcome == "index"
     assert "of the superblock is damaged; the other one is used" in report.problems[-1]
@@ -409,7 +410,7 @@ def test_what_an_earlier_recovery_cut_does_not_come_back(path: Path, monkeypatch
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"new 1", b"new 2"])
         store.topic("t").append(b"new 3")
-    header = max(one.number for one in repair_module.Salvage(repair_module.resolve(path)).known.values() if one.header)
+    header = max(one.number for one in repair_module.Salvage(resolve(path)).known.values() if one.header)
     flip(path, segment.position_of(header, 70))  # and now nothing says where that was
     report = reported(path)
     assert read(path) == [b"old 0", b"new 1", b"new 2", b"new 3"]

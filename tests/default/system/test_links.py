@@ -1,0 +1,115 @@
+"""A link among a store's files never makes kafkalite change a file elsewhere."""
+
+import contextlib
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import KafkaliteError, StoreLocationError
+from kafkalite.storage import leadership
+from kafkalite.storage.maintenance.backup import LOCK_NAME, UNFINISHED
+from kafkalite.storage.place import Place, resolve
+
+pytestmark = pytest.mark.needs("symlinks")
+
+Plant = Callable[[Path, Path], object]
+PLANTS: dict[str, Plant] = {
+    "directory": lambda name, outside: name.symlink_to(outside),
+    "file": lambda name, outside: name.symlink_to(outside / "page"),
+    "missing": lambda name, outside: name.symlink_to(outside / "missing"),
+    "hard": lambda name, outside: name.hardlink_to(outside / "page"),
+}
+
+
+def names_of(place: Place) -> Iterator[Path]:
+    """Every name that kafkalite derives from a store's path, or from that of its backup."""
+    yield from (place.run, place.run / "page", place.run / "members", place.run / "members" / "x", place.run / "x")
+    yield from (place.index, place.index_lock, place.new_index, Path(f"{place.new_index}-lock"), place.checkpoint)
+    yield from (place.upload_state("0" * 16), place.replacement, place.intent, place.vacuumed)
+    yield Path(f"{place.path}.damaged-1")
+    staging = place.path.with_name(f"copy{place.path.suffix}{UNFINISHED}")
+    yield from (staging, staging / LOCK_NAME, staging / "store", staging / "store.klite")
+    if place.is_directory:
+        yield from (place.file, *(place.path / f"{number:020}.segment" for number in (1, 2)))
+
+
+def contents(directory: Path) -> dict[Path, tuple[int, bytes | None]]:
+    files = [directory, *directory.rglob("*")]
+    return {one: (one.stat().st_mode, one.read_bytes() if one.is_file() else None) for one in files}
+
+
+def outside_directory(tmp_path: Path) -> Path:
+    outside = tmp_path / "outside"
+    (outside / "members").mkdir(parents=True, mode=0o700)
+    for name in ("page", LOCK_NAME, "store", "members/x"):
+        (outside / name).write_bytes(b"precious" * (name != "page"))  # an empty file passes for an unfinished store
+        (outside / name).chmod(0o600)
+    return outside
+
+
+def use(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"x")
+        store.backup(path.with_name(f"copy{path.suffix}"))
+
+
+def damage_and_repair(path: Path) -> None:
+    if not (file := resolve(path).file).is_symlink() and file.stat().st_nlink == 1:
+        with file.open("r+b") as opened:
+            opened.write(b"damage")
+    kafkalite.repair(path)
+
+
+@pytest.mark.parametrize("store_name", ["s.klite", "s"])
+@pytest.mark.parametrize("plant", PLANTS)
+@pytest.mark.matrix
+@pytest.mark.slow
+def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) -> None:
+    outside, template, home = outside_directory(tmp_path), tmp_path / "template", tmp_path / "home"
+    before, path = contents(outside), home / store_name
+    with kafkalite.connect(template / store_name, durability="none") as store:
+        store.topic("t").append(b"x")
+    shutil.copytree(template, home)
+    for name in names_of(resolve(path)):
+        for action in (use, kafkalite.vacuum, damage_and_repair):
+            shutil.rmtree(home)
+            shutil.copytree(template, home)
+            name.parent.mkdir(parents=True, exist_ok=True)
+            name.unlink(missing_ok=True)
+            PLANTS[plant](name, outside)
+            with contextlib.suppress(KafkaliteError):
+                action(path)
+            assert contents(outside) == before, (name, action)
+
+
+def test_a_link_in_place_of_the_run_directory_is_removed(tmp_path: Path) -> None:
+    outside, place = outside_directory(tmp_path), resolve(tmp_path / "s.klite")
+    before = contents(outside)
+    place.run.symlink_to(outside)
+    with kafkalite.connect(place.path):
+        (place.run / "x").symlink_to(outside)
+    assert (contents(outside), os.path.lexists(place.run)) == (before, False)
+
+
+@pytest.mark.needs("modes")
+def test_a_run_directory_that_becomes_a_link_is_not_followed(tmp_path: Path) -> None:
+    outside, place = outside_directory(tmp_path), resolve(tmp_path / "s.klite")
+    before = contents(outside)
+    with kafkalite.connect(place.path):
+        place.run.rename(tmp_path / "moved")
+        place.run.symlink_to(outside)
+        with pytest.raises(StoreLocationError, match="-run is a symbolic link, and kafkalite follows no links"):
+            leadership.write_leader(place.run, "host:1")
+    assert contents(outside) == before
+
+
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs named pipes in the file system")
+def test_a_pipe_in_place_of_a_file_is_refused(tmp_path: Path) -> None:
+    kafkalite.connect(tmp_path / "s.klite").close()
+    os.mkfifo(tmp_path / "s.klite-index-lock")
+    with pytest.raises(StoreLocationError, match="index-lock is not a regular file"):
+        kafkalite.connect(tmp_path / "s.klite")
