@@ -6,7 +6,6 @@ stays unknown is never used for another one.
 """
 
 import contextlib
-import struct
 import weakref
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -26,14 +25,12 @@ from kafkalite.errors import (
     UnknownPartitionError,
     UnknownTopicError,
 )
-from kafkalite.formats.records import compression, envelope
+from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.schemas.apis.commit import (
     COMMIT,
     MAX_COMMITS,
     MAX_ITEMS,
-    NO_OFFSET,
-    CommitBatch,
     CommitData,
     CommitGroup,
     CommitOffset,
@@ -47,6 +44,7 @@ from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
 from kafkalite.formats.schemas.extension import error_of
 from kafkalite.formats.schemas.message import encode
 from kafkalite.remote import extensions
+from kafkalite.remote.batches import MAX_OFFSET, batches_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Retries
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.commit import Append, moved, new_producer_id
@@ -54,7 +52,6 @@ from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 MAX_EPOCH: Final = 2**15 - 1
-MAX_OFFSET: Final = 2**63 - 1
 REQUEST_OVERHEAD: Final = 512
 """Bytes reserved for a request's header."""
 TARGET_REQUEST_BYTES: Final = 16 * 1024 * 1024
@@ -64,8 +61,10 @@ TARGET_REQUEST_BYTES: Final = 16 * 1024 * 1024
 class _Flight:
     """A commit whose outcome is not known yet, as it is sent."""
 
-    def __init__(self, data: CommitData) -> None:
+    def __init__(self, data: CommitData, places: Sequence[slice]) -> None:
         self.data = data
+        self.places = places
+        """The batches of each of the commit's appends."""
         self.size = sum(map(len, encode(data, 0, is_flexible=True)))
         offsets = sum(len(group.offsets) for group in data.groups)
         self.items = 1 + len(data.batches) + len(data.expectations) + len(data.groups) + offsets
@@ -101,6 +100,8 @@ class CommitWriter:
         self._free: dict[int, list[tuple[int, int]]] = {}
         """Producer ids with their next epochs. Like `_claims` by process id: a forked child needs its own."""
         self._flights: weakref.WeakKeyDictionary[Commit, _Flight] = weakref.WeakKeyDictionary()
+        self._refitted: weakref.WeakSet[Commit] = weakref.WeakSet()
+        """Commits that were refused as too large once: see `remote.batches`."""
 
     def max_commit_bytes(self) -> int:
         """Return the maximum size of one commit. This blocks only if no request has been sent yet."""
@@ -201,12 +202,15 @@ class CommitWriter:
             if len(response.results) != len(chosen):
                 raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
             self._connection.leader = link.leader._replace(max_commit_bytes=response.max_commit_bytes)
-            errors = [self._settle(*one, result) for one, result in zip(chosen, response.results, strict=True)]
+            errors = [
+                self._settle(*one, result, is_first=one is chosen[0])
+                for one, result in zip(chosen, response.results, strict=True)
+            ]
             for error in errors:
                 if isinstance(error, NotLeaderError):
                     raise error
         self._reroute([(commit, error) for (commit, _), error in zip(chosen, errors, strict=True)])
-        return next((error for error in errors if error is not None and not _is_stale(error)), None)
+        return next((error for error in errors if error is not None and not _needs_no_backoff(error)), None)
 
     def _fitting(
         self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: LeaderInfo
@@ -216,7 +220,7 @@ class CommitWriter:
         size = items = 0
         for commit in pending[:MAX_COMMITS]:
             try:
-                flight = self._flight(commit, claim)
+                flight = self._flight(commit, claim, limit // 2 if commit in self._refitted else 0)
             except KafkaliteError as error:
                 commit.error, commit.is_done = error, True
                 continue
@@ -232,7 +236,7 @@ class CommitWriter:
             size, items = size + flight.size, items + flight.items
             yield commit, flight
 
-    def _flight(self, commit: Commit, claim: TransactionalClaim | None) -> _Flight:
+    def _flight(self, commit: Commit, claim: TransactionalClaim | None, room: int) -> _Flight:
         flight = self._flights.get(commit)
         if flight is not None:
             return flight
@@ -248,26 +252,30 @@ class CommitWriter:
             )
             for topic, log_id, key, offset, partition_count in commit.expectations
         ]  # fmt: skip
+        batches, places = batches_of(commit.appends, room)
         try:
             producer_id, epoch = self._free.setdefault(disk.process_id(), []).pop()
         except IndexError:
             producer_id, epoch = new_producer_id(), 0
         data = CommitData(
-            producer_id=producer_id, producer_epoch=epoch, batches=[_batch(one) for one in commit.appends],
+            producer_id=producer_id, producer_epoch=epoch, batches=batches,
             expectations=expectations, groups=groups, claim=claim,
         )  # fmt: skip
-        flight = self._flights[commit] = _Flight(data)
+        flight = self._flights[commit] = _Flight(data, places)
         return flight
 
-    def _settle(self, commit: Commit, flight: _Flight, result: CommitResult) -> KafkaliteError | None:
+    def _settle(
+        self, commit: Commit, flight: _Flight, result: CommitResult, *, is_first: bool
+    ) -> KafkaliteError | None:
         """Record an attempt's result. Return its error if the commit is still pending."""
         if result.failure is None:
-            commit.offsets = result.base_offsets
+            commit.offsets = [result.base_offsets[one.start] for one in flight.places]
+            stamps = [max(result.timestamps_ms[one]) for one in flight.places]
             commit.appends = [
                 one
                 if stamp in (-1, one.batch.max_timestamp)
                 else one._replace(batch=one.batch._replace(max_timestamp=stamp))
-                for one, stamp in zip(commit.appends, result.timestamps_ms, strict=True)
+                for one, stamp in zip(commit.appends, stamps, strict=True)
             ]
             if isinstance(commit, _Claiming):
                 commit.granted = result.claim
@@ -280,6 +288,12 @@ class CommitWriter:
         flight.data.attempt = 0 if result.status == Status.REFUSED else flight.data.attempt - 1
         if isinstance(error, NotLeaderError | NotEnoughReplicasError) or (error.retriable and flight.data.attempt):
             return error
+        if isinstance(error, RecordTooLargeError) and result.status == Status.NOT_TRIED and not is_first:
+            return error
+        if isinstance(error, RecordTooLargeError) and not flight.data.attempt and commit not in self._refitted:
+            self._refitted.add(commit)
+            self._release(commit, flight)
+            return error
         if _is_stale(error) and not flight.data.attempt:
             self._release(commit, flight)
             return error
@@ -291,7 +305,7 @@ class CommitWriter:
         suspects = [
             commit
             for commit, error in outcomes
-            if _is_stale(error) or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
+            if _needs_no_backoff(error) or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
         ]
         topics = {one.topic for commit in suspects for one in commit.appends if one.topic is not None}
         for topic in topics | {one.topic for commit in suspects for one in commit.expectations}:
@@ -322,20 +336,13 @@ def _is_stale(error: KafkaliteError | None) -> bool:
     return isinstance(error, UnknownPartitionError)
 
 
+def _needs_no_backoff(error: KafkaliteError | None) -> bool:
+    """Return whether a commit can be sent again as soon as its topics are refreshed."""
+    return isinstance(error, UnknownPartitionError | RecordTooLargeError)
+
+
 def _must_move(append: Append) -> bool:
     return append.topic is not None and not append.topic.has_log(append.log_id) and not append.due_ms
-
-
-def _batch(append: Append) -> CommitBatch:
-    log_id, batch, topic, expected, due_ms = append
-    assert topic is not None, "a client appends only to topics"
-    if expected is not None and not 0 <= expected <= MAX_OFFSET:
-        expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
-    return CommitBatch(
-        name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,
-        expected_end_offset=NO_OFFSET if expected is None else expected, records=envelope.to_bytes(batch),
-        due_ms=struct.pack(f">{len(due_ms)}Q", *due_ms),
-    )  # fmt: skip
 
 
 def _group(sent: GroupOffsets) -> CommitGroup:

@@ -3,6 +3,9 @@
 Initially every client may do everything. Once there is an ACL, a client may do only what an ACL allows (see
 `storage.acls`). DENY takes precedence over ALLOW. The users in `super_users` may always do everything.
 
+Persistent queries run with the rights of their runner, so whoever can write their definitions can read and write every
+topic. WRITE on that topic therefore also needs ALTER on the cluster, with which a user could grant that anyway.
+
 An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its epoch,
 which the server compares with that of its cached rules. It reloads the ACLs only if they changed.
 """
@@ -27,6 +30,7 @@ IMPLIED_BY: Final[Mapping[AclOperation, Sequence[AclOperation]]] = {
     "DESCRIBE_CONFIGS": ("ALTER_CONFIGS",),
 }
 """The operations whose permission implies another one. ALL implies every operation."""
+QUERIES_TOPIC: Final = "_sql"
 EVERYONE: Final = "User:*"
 MAX_CACHED_DECISIONS: Final = 10_000
 """The number of decisions that are cached until the next change."""
@@ -90,6 +94,8 @@ class Rules:
     def _allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
         if self.is_open or client.principal in self._super_users:
             return True
+        if needs_administrator(operation, kind, name) and not self._allows(client, "ALTER", "CLUSTER", CLUSTER):
+            return False
         return {acl.permission for acl in self._applicable(client, operation, kind) if has_name(acl, name)} == {"ALLOW"}
 
     def _applicable(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> list[Acl]:
@@ -138,6 +144,11 @@ class Authorizer:
         if not self.rules().is_open:
             return False
         return not Rules(-1, acls, self._super_users).allows(client, "ALTER", "CLUSTER", CLUSTER)
+
+
+def needs_administrator(operation: AclOperation, kind: ResourceType, name: str) -> bool:
+    """Return whether an operation needs ALTER on the cluster in addition to its own ACL."""
+    return name == QUERIES_TOPIC and (operation, kind) == ("WRITE", "TOPIC")
 
 
 def parse_super_users(super_users: str) -> list[str]:

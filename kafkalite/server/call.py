@@ -9,7 +9,7 @@ from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.authentication import Authentication
-from kafkalite.server.authorizer import ClientIdentity
+from kafkalite.server.authorizer import ClientIdentity, needs_administrator
 from kafkalite.server.broker import Broker
 from kafkalite.server.brokers import NODE_ID, Brokers
 from kafkalite.server.classic_events import Event
@@ -98,6 +98,8 @@ class Call(NamedTuple):
             self.injection.check(kind, name)
         if not self.allows(kind, name, operation, epoch):
             what = f"{operation or self.rights[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
+            if needs_administrator(operation or self.rights[kind], kind, name):
+                what += ", which also needs ALTER on CLUSTER"
             raise RefusalError(
                 REFUSALS[kind],
                 f"{self.client.principal} is not authorized for {what}: grant it with `kafkalite acl add`",

@@ -4,10 +4,14 @@ A stored commit leaves a receipt in the index. A refused one leaves nothing, so 
 network could be stored after the client has reported the refusal. The server therefore remembers each retry, and
 ignores attempts that precede it. Memory is enough for that: an attempt cannot outlive its connection, and a deposed
 leader cannot commit.
+
+Readers see the producer id of a receipt, and some logs are shared by all users. So that id is a digest of the principal
+and of the id that the client chose, in a range that Produce refuses: nobody can write another client's receipt.
 """
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from hashlib import blake2b
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -35,7 +39,7 @@ from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.storage import delayed, internal
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Operation, new_producer_id
+from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.key_index import Expectation
@@ -68,7 +72,8 @@ class PendingCommit:
     def __init__(self, engine: Engine, data: CommitData, principal: str) -> None:
         self._engine = engine
         self.data = data
-        self.principal = principal
+        digest = blake2b(f"{data.producer_id} {principal}".encode(), digest_size=8).digest()
+        self.receipt_id = FIRST_RECEIPT_ID | int.from_bytes(digest) >> 4
         self.targets: Sequence[Target] = ()
         self.appends: Sequence[Append] = ()
         self.expectations: Sequence[Expectation] = ()
@@ -79,6 +84,8 @@ class PendingCommit:
         self.base_offsets: Sequence[int] = ()
         self.claim: TransactionalClaim | None = None
         self.is_repeat = False
+        self.added_bytes = 0
+        """What its scheduled records take in the store. They count against the quota, in addition to the request."""
         self._is_absent = not data.attempt
         """Whether it is certain that no earlier attempt was stored."""
 
@@ -148,14 +155,14 @@ class PendingCommit:
                 stamped.append(append)
             else:
                 seen.add(append.log_id)
-                batch = with_producer(append.batch, self.data.producer_id, self.data.producer_epoch, 0)
+                batch = with_producer(append.batch, self.receipt_id, self.data.producer_epoch, 0)
                 stamped.append(append._replace(batch=batch))
         return stamped
 
     def _find_receipt(self, snapshot: Snapshot) -> bool:
         """Return whether an earlier attempt was stored, and if so, set `base_offsets`."""
         log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG}
-        states = {log_id: snapshot.producer(log_id, self.data.producer_id) for log_id in log_ids}
+        states = {log_id: snapshot.producer(log_id, self.receipt_id) for log_id in log_ids}
         ends = {
             key: one.batches[0][2]
             for key, one in states.items()
@@ -232,8 +239,8 @@ class Commits:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._retries: OrderedDict[tuple[str, int], tuple[int, int]] = OrderedDict()
-        """The epoch and the attempt of the latest retry, by principal and producer id."""
+        self._retries: OrderedDict[int, tuple[int, int]] = OrderedDict()
+        """The epoch and the attempt of the latest retry, by the id of its receipt."""
 
     def apply(self, requests: Sequence[Sequence[PendingCommit]]) -> list[None]:
         """Apply the commits of several requests with a shared flush, and record the outcome in each commit."""
@@ -251,7 +258,7 @@ class Commits:
 
     def _admit(self, commit: PendingCommit) -> bool:
         data = commit.data
-        key, attempt = (commit.principal, data.producer_id), (data.producer_epoch, data.attempt)
+        key, attempt = commit.receipt_id, (data.producer_epoch, data.attempt)
         if attempt < self._retries.get(key, attempt):
             commit.error = SequenceError(f"producer {data.producer_id} has already sent a later attempt")
             return False

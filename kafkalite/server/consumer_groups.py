@@ -356,10 +356,12 @@ class ConsumerGroups:
         is_new = client is None
         instance_id = self._instance_id(request, client)
         if client is None:
-            if self._engine.member_files.is_alive(member_id):
+            files = self._engine.member_files
+            members_of_store(self._engine).remove_dead_members()
+            is_away_elsewhere = files.find(member_id) and member_id not in (self._recorded(request.group_id) or ())
+            if is_away_elsewhere or files.is_alive(member_id):  # the id names its file, in all groups
                 raise RefusalError(INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
             self._admission.admit((request.group_id, member_id), peer)
-            members_of_store(self._engine).remove_dead_members()
             settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
             client = self._create(request.group_id, member_id, settings, client_host)
             members_of_store(self._engine).add(client.membership)

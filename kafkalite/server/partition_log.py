@@ -32,6 +32,7 @@ from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.conversion import ConvertedBatches
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS, TRANSACTIONAL, SealedBatch
 from kafkalite.formats.records.kafka_v2 import Budget, Checked
+from kafkalite.formats.records.limits import MAX_EXPANSION
 from kafkalite.formats.records.markers import Markers
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
@@ -42,7 +43,7 @@ from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf, Transactions
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -54,8 +55,6 @@ GREATEST_TIMESTAMP: Final = -3
 """Kafka's special timestamps: the end, the start, and the record with the greatest timestamp."""
 NO_TIMESTAMP: Final = -1
 NO_OFFSET: Final = -1
-MAX_EXPANSION: Final = 16
-"""A batch may decompress to this many times the topic's `max_message_bytes`. Java clients split larger ones."""
 BASE_ENTRIES: Final = 200_000
 ENTRIES_PER_BYTE: Final = 4
 MAX_ENTRIES: Final = 8_000_000
@@ -90,6 +89,7 @@ class Produced(NamedTuple):
     batch: bytes | memoryview
     transactional_id: str | None = None
     may_begin: bool = False
+    principal: str = ""
     checked: "tuple[SealedBatch, Checked] | KafkaliteError | None" = None
     """Set by `check_all`."""
     attempt: tuple[SealedBatch, Operation] | None = None
@@ -205,7 +205,7 @@ class PartitionLogs:
         timeout of 0, this raises `WouldWaitError` if the commit does not succeed at once.
         """
         sealed = [one.attempt[0] if one.attempt else _outcome(_seal, one) for one in batches]
-        sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch) for one in batches]
+        sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch, one.principal) for one in batches]
         operations: dict[int, Operation] = {}
         added: dict[ProducerOf, list[TopicPartition]] = {}
         for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
@@ -452,6 +452,8 @@ def _seal(produced: Produced) -> SealedBatch:
         raise RefusalError(REFUSALS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id")
     if attributes & TRANSACTIONAL and sealed.producer_id < 0:
         raise InvalidRecordError("a batch of a transaction needs a producer id")
+    if sealed.producer_id >= FIRST_RECEIPT_ID and not attributes & TRANSACTIONAL:
+        raise InvalidRecordError(f"the producer id {sealed.producer_id} is reserved: get one with InitProducerId")
     derived = attributes
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()

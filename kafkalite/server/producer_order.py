@@ -31,19 +31,20 @@ REQUEST_TIMED_OUT, NOT_ENOUGH_REPLICAS and KAFKA_STORAGE_ERROR."""
 
 
 class Sequenced(NamedTuple):
-    """A batch of an idempotent producer. `stream` is the topic, the partition and the producer id."""
+    """A batch of an idempotent producer. `stream` is the topic, the partition, the producer id and who sent it."""
 
-    stream: tuple[str, int, int]
+    stream: tuple[str, int, int, str]
     epoch: int
     sequence: int
 
     @classmethod
-    def of(cls, topic: str, partition: int, batch: bytes | memoryview) -> "Sequenced | None":
+    def of(cls, topic: str, partition: int, batch: bytes | memoryview, principal: str = "") -> "Sequenced | None":
         """Read the header of a batch that may be invalid. Returns None if it names no producer."""
         if len(batch) < HEADER_SIZE or batch[MAGIC_AT] != MAGIC_V2:
             return None
         producer_id, epoch, sequence = FIELDS.unpack_from(batch, PREFIX_SIZE)[4:7]
-        return cls((topic, partition, producer_id), epoch, sequence) if min(producer_id, epoch, sequence) >= 0 else None
+        stream = topic, partition, producer_id, principal
+        return cls(stream, epoch, sequence) if min(producer_id, epoch, sequence) >= 0 else None
 
 
 @dataclass(slots=True)
@@ -64,7 +65,7 @@ class ProducerOrder:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._gaps: dict[tuple[str, int, int], _Gap] = {}
+        self._gaps: dict[tuple[str, int, int, str], _Gap] = {}
         """In the order in which they expire."""
 
     def receive(self, batch: Sequenced) -> bool:

@@ -640,12 +640,16 @@ def segment_row(header: segment.Header) -> tuple[bytes, bytes]:
     return index.SEGMENT_KEY.pack(index.SEGMENT, header.number), index.SEGMENT_ROW.pack(header.size, header.era)
 
 
+FIRST_RECEIPT_ID: Final = 7 << 60
+"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.commits`)."""
+
+
 def new_producer_id() -> int:
     """Return a new random producer id. It needs no record, so no power cut can lose it.
 
-    Of a million ids, two are the same with a probability of 1 in 18 million.
+    Of a million ids, two are the same with a probability of 1 in 16 million.
     """
-    return int.from_bytes(disk.random_bytes(8)) >> 1
+    return int.from_bytes(disk.random_bytes(8)) % FIRST_RECEIPT_ID
 
 
 def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:

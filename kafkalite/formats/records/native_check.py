@@ -7,8 +7,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack
 
+from kafkalite.config import MAX_RECORD_BYTES
 from kafkalite.errors import InvalidRecordError, RecordTooLargeError
-from kafkalite.formats.records import compression, envelope
+from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.envelope import HEADER_SIZE, LOG_APPEND_TIME, MAGIC_NATIVE, MAX_BATCH_RECORDS, Envelope
 from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP, Budget
 
@@ -27,22 +28,33 @@ class CheckedBatch(NamedTuple):
     max_timestamp: int
     oversized: int
     """The size of the largest record if that exceeds the limit, or else 0."""
+    size: int
+    """The size of the decompressed payload."""
 
 
-def check(batch: bytes | memoryview, max_record_bytes: int, budget: Budget) -> CheckedBatch:
-    """Validate a whole batch.
+def check(
+    batch: bytes | memoryview, max_record_bytes: int, budget: Budget, max_compressed_bytes: int = MAX_RECORD_BYTES
+) -> CheckedBatch:
+    """Validate a whole batch. `max_compressed_bytes` limits each record if the batch is compressed.
 
     Raises:
         CorruptRecordError: The bytes are damaged.
         InvalidRecordError: A client may not send this batch.
-        RecordTooLargeError: The budget is used up.
+        RecordTooLargeError: The batch is too large, or the budget is used up. Other batches could hold its records.
     """
     header, payload = envelope.verify(batch), memoryview(batch)[HEADER_SIZE:]
     if header.magic != MAGIC_NATIVE or header.attributes & ~LOG_APPEND_TIME not in (compression.NONE, compression.ZSTD):
         _refuse(f"has magic {header.magic} and attributes {header.attributes:#x}")
     if not 1 <= header.count == header.last_offset_delta + 1:
         _refuse(f"has {header.count} records, numbered 0 to {header.last_offset_delta}")
-    data = _decompressed(header.codec, payload, budget)
+    if header.count > MAX_BATCH_RECORDS:
+        _refuse(f"has more than {MAX_BATCH_RECORDS} records")
+    if not limits.fits(header.count, len(payload), max_record_bytes):
+        raise RecordTooLargeError(
+            f"a batch of {len(batch)} bytes exceeds max_message_bytes={max_record_bytes}: split it"
+        )
+    max_bytes = limits.MAX_EXPANSION * max_record_bytes + limits.RECORD_FRAMING_BYTES * header.count
+    data = _decompressed(header.codec, payload, max_bytes, budget)
     values, keys, deltas, headers = _columns(data, header.count, budget)
     pairs = _header_pairs(headers or ())
     if not {*map(type, values), *map(type, keys or ()), *(type(value) for _, value in pairs)} <= _RAW:
@@ -54,17 +66,23 @@ def check(batch: bytes | memoryview, max_record_bytes: int, budget: Budget) -> C
     if lowest < -LATEST_TIMESTAMP or last > (LATEST_TIMESTAMP if lowest < 0 else MAX_TIMESTAMP):
         _refuse(f"has timestamps from {first} to {last}")
     largest = 0
-    if len(data) > max_record_bytes:
+    if len(data) > min(max_record_bytes, max_compressed_bytes):
         largest = max(map(_record_size, values, keys or repeat(None), headers or repeat(None)))
-    return CheckedBatch(header, payload, keys or (None,), last, largest if largest > max_record_bytes else 0)
+    if header.codec and max_compressed_bytes < largest <= max_record_bytes:
+        raise RecordTooLargeError(
+            f"a compressed record of {largest} bytes exceeds max_decompressed_message_bytes={max_compressed_bytes}: "
+            "send it uncompressed"
+        )
+    return CheckedBatch(header, payload, keys or (None,), last, largest if largest > max_record_bytes else 0, len(data))
 
 
-def _decompressed(codec: int, payload: memoryview, budget: Budget) -> bytes | memoryview:
+def _decompressed(codec: int, payload: memoryview, max_bytes: int, budget: Budget) -> bytes | memoryview:
     if not codec:
         return payload
-    allowed, budget.decompressed_bytes = budget.decompressed_bytes, 0  # a failure may cost all of it
+    allowed = min(max_bytes, budget.decompressed_bytes)
+    budget.decompressed_bytes -= allowed  # a failure may cost all of it
     data = compression.decompress(codec, payload, allowed)
-    budget.decompressed_bytes = allowed - len(data)
+    budget.decompressed_bytes += allowed - len(data)
     return data
 
 

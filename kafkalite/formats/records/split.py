@@ -1,4 +1,4 @@
-"""Splitting a batch among the partitions of a topic that has more of them than when the batch was made.
+"""Splitting a batch: by size, or among the partitions of a topic that has more of them than when the batch was made.
 
 A record with a key goes where the key belongs. A record without one stays in the partition that it was in.
 """
@@ -7,9 +7,9 @@ from bisect import bisect_left
 from collections.abc import Container, Sequence
 from typing import NamedTuple
 
-from kafkalite.formats.records import compression, native
+from kafkalite.formats.records import compression, limits, native
 from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import LOG_APPEND_TIME, Envelope, SealedBatch
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, Envelope, SealedBatch, codec_of
 from kafkalite.formats.records.partitioner import KeyPartitions
 
 
@@ -45,6 +45,19 @@ def split(
         Part(number, _sealed(envelope, native.pick(columns, chosen)), [columns.offsets[place] for place in chosen])
         for number, chosen in places.items()
     ]
+
+
+def fitted(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = False) -> list[SealedBatch]:
+    """Return a batch's records, in order, as batches that a server accepts for a topic with this limit."""
+    if decompress and codec_of(batch):
+        envelope, columns = opened(batch, 0)
+        batch = _sealed(envelope._replace(attributes=envelope.attributes & ~CODEC_BITS), columns)
+    if limits.fits(batch.count, len(batch.payload), max_record_bytes):
+        return [batch]
+    envelope, columns = opened(batch, 0)
+    length = max(1, batch.count * max_record_bytes // len(batch.payload))
+    runs = (native.pick(columns, range(at, min(at + length, batch.count))) for at in range(0, batch.count, length))
+    return [part for run in runs for part in fitted(_sealed(envelope, run), max_record_bytes)]
 
 
 def _sealed(envelope: Envelope, columns: native.Columns) -> SealedBatch:

@@ -9,8 +9,14 @@ from collections.abc import Callable
 from functools import cache, partial
 
 from kafkalite.aio.threads import READS, SCANS
-from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError, UnknownPartitionError
-from kafkalite.formats.records import envelope, native_check
+from kafkalite.errors import (
+    ConfigError,
+    InvalidRequestError,
+    KafkaliteError,
+    RecordTooLargeError,
+    UnknownPartitionError,
+)
+from kafkalite.formats.records import compression, envelope, native_check
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
 from kafkalite.formats.records.kafka_v2 import Budget
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -20,7 +26,6 @@ from kafkalite.formats.schemas.apis.commit import (
     MAX_ITEMS,
     NO_OFFSET,
     CommitBatch,
-    CommitData,
     CommitRequest,
     CommitResponse,
     CommitResult,
@@ -42,7 +47,7 @@ from kafkalite.server.produce_rules import check_replicas
 from kafkalite.storage import append_rules
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
-from kafkalite.storage.delayed import MAX_DUE_MS
+from kafkalite.storage.delayed import MAX_DUE_MS, SUFFIX, queue_of
 from kafkalite.storage.encoder import missing_key, too_large
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG
@@ -65,7 +70,9 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     if isinstance(commits, Failure):
         return CommitResponse(failure=commits)
     if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
-        await broker.commit_queue.submit(queued, size)
+        if added := sum(one.added_bytes for one in queued):  # the connection counts the request, and then waits
+            broker.throttle.wait_ms(PRODUCER, call.client.user, call.client_id, added)
+        await broker.commit_queue.submit(queued, size + added)
     if any(one.is_repeat for one in commits):
         results = await call.run(lambda: [_result(one, call) for one in commits])
     else:
@@ -84,22 +91,33 @@ def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[Pen
     if len(request.commits) > MAX_COMMITS:
         raise InvalidRequestError(f"a request has {len(request.commits)} commits: send at most {MAX_COMMITS}")
     find = cache(partial(authorized_topic, call))
-    return [_prepare(one, call, find, budget) for one in request.commits]
+    commits: list[PendingCommit] = []
+    blocked = None
+    for data in request.commits:
+        pending = PendingCommit(call.broker.engine, data, call.client.principal)
+        commits.append(pending)
+        if blocked is not None:
+            pending.error = blocked
+        else:
+            _prepare(pending, call, find, budget)
+            if isinstance(pending.refusal, RecordTooLargeError):
+                blocked = RecordTooLargeError("an earlier commit of the request is too large: send this one again")
+    return commits
 
 
-def _prepare(data: CommitData, call: Call, find: FindTopic, budget: Budget) -> PendingCommit:
-    engine = call.broker.engine
-    pending = PendingCommit(engine, data, call.client.principal)
+def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget) -> None:
+    engine, data, now_ms = call.broker.engine, pending.data, clock.now_ms()
     try:
         _resolve(pending, call, find)
     except KafkaliteError as error:
         pending.error = error
-        return pending
+        return
     try:
-        pending.appends = [
-            _append(batch, target.topic, budget, call)
+        checked = [
+            _append(batch, target.topic, budget, call, now_ms)
             for batch, target in zip(data.batches, pending.targets, strict=True)
         ]
+        pending.appends, pending.added_bytes = [one for one, _ in checked], sum(size for _, size in checked)
     except KafkaliteError as error:  # the topic's settings may have changed since an earlier attempt was stored
         error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
         pending.refusal = error.with_traceback(None)
@@ -109,7 +127,6 @@ def _prepare(data: CommitData, call: Call, find: FindTopic, budget: Budget) -> P
             pending.status = Status.STORED
         except KafkaliteError as error:
             pending.status, pending.error = Status.REFUSED, error
-    return pending
 
 
 def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
@@ -145,9 +162,14 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     ]
 
 
-def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call) -> Append:
-    """Validate a batch against the topic's current state. Header fields that the store relies on are derived."""
-    header, payload, keys, max_timestamp, oversized = native_check.check(batch.records, topic.max_record_bytes, budget)
+def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call, now_ms: int) -> tuple[Append, int]:
+    """Validate a batch against the topic's current state. Header fields that the store relies on are derived.
+
+    Also return the size of its rows in the log of delayed records, which are never compressed.
+    """
+    header, payload, keys, max_timestamp, oversized, size = native_check.check(
+        batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
+    )
     if oversized:
         raise too_large(topic, oversized)
     if topic.is_compacted and None in keys:
@@ -161,15 +183,18 @@ def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call) -
                 f"{batch.partition_count}: nothing was stored, append the records again"
             )
     attributes = header.codec
+    if not attributes and topic.settings["compression_type"] not in ("producer", "none", "uncompressed"):
+        attributes, payload = compression.ZSTD, memoryview(compression.compress(compression.ZSTD, bytes(payload)))
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
-        attributes, max_timestamp = attributes | LOG_APPEND_TIME, clock.now_ms()
+        attributes, max_timestamp = attributes | LOG_APPEND_TIME, now_ms
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
     due_ms = _due_times(batch, header.count)
     if topic.has_append_rules:
         append_rules.check_native(topic, sealed, len(call.brokers.addresses), due_ms)
         check_replicas(topic, len(call.brokers.in_sync))
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
-    return Append(batch.log_id, sealed, topic, expected, due_ms)
+    row_bytes = size + header.count * (len(queue_of(topic)) + SUFFIX.size) if due_ms else 0
+    return Append(batch.log_id, sealed, topic, expected, due_ms), row_bytes
 
 
 def _due_times(batch: CommitBatch, count: int) -> tuple[int, ...]:

@@ -159,6 +159,7 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 def _produced(
     call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, request: ProduceRequest
 ) -> Sequence[Produced | KafkaliteError]:
+    principal = call.client.principal
     if refusal is None:
         try:
             if topic.name in INTERNAL_TOPICS:
@@ -172,14 +173,14 @@ def _produced(
             refusal = error
         else:
             return [
-                Produced(found, one.index, one.records or b"", request.transactional_id, may_begin)
+                Produced(found, one.index, one.records or b"", request.transactional_id, may_begin, principal)
                 for one in topic.partition_data
             ]
     with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there
         name = topic.name or call.broker.topics.find(None, topic.topic_id).name
         check_name(name)
         for one in topic.partition_data:
-            if sequenced := Sequenced.of(name, one.index, one.records or b""):
+            if sequenced := Sequenced.of(name, one.index, one.records or b"", principal):
                 call.broker.logs.order.refused(sequenced, refusal)
     return [refusal] * len(topic.partition_data)
 

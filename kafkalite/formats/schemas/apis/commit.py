@@ -1,8 +1,11 @@
 """Commit, an extension: atomic commits of native batches, with preconditions and offsets, in one round trip.
 
-Each commit has a producer id and an epoch that no other commit has, and a retry repeats both. The server stamps them
-on the first batch of each log, with sequence 0. The index's producer state is then the commit's receipt, on every
-replica: a retry finds it before anything else is checked, and returns the first outcome.
+Each commit has a producer id and an epoch that no other commit has, and a retry repeats both. The server stamps a
+digest of the id, and the epoch, on the first batch of each log, with sequence 0. The index's producer state is then the
+commit's receipt, on every replica: a retry finds it before anything else is checked, and returns the first outcome.
+
+Batches have the limits of Produce (`records.limits`). After a commit that exceeds one, the server tries no later commit
+of the request, so that the client can send smaller batches without changing the order.
 
 A request without commits only asks whether this broker is the leader, and for its epoch and limits.
 """
