@@ -58,6 +58,8 @@ class Setting(NamedTuple):
 
     def check(self, value: Any) -> Any:
         """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
+        if self.name.endswith("_location"):
+            refuse_pem(self.name, value)
         value = self._convert(value)
         if self.type in (int, float):
             least, greatest = self.valid
@@ -82,9 +84,10 @@ class Setting(NamedTuple):
                 pass
         if isinstance(value, self.type) and not (self.type is int and isinstance(value, bool)):
             return value
+        shown = "…" if self.name.endswith("_password") else repr(value)
         unit = "; the unit is milliseconds" if self.name.endswith("_ms") else ""
         raise ConfigError(
-            f"{self.name}={value!r} has the wrong type: pass {self.type_name}, not {type(value).__name__}{unit}"
+            f"{self.name}={shown} has the wrong type: pass {self.type_name}, not {type(value).__name__}{unit}"
         )
 
 
@@ -92,6 +95,12 @@ _TYPE_NAMES: Final[Mapping[Any, str]] = {NoneType: "None", Callable: "function",
 """The names of types for `Setting.type_name`. `object` stands for a topic, because this module must not import
 `Topic`.
 """
+
+
+def refuse_pem(name: str, path: object) -> None:
+    """Raise `ConfigError` if a path is the contents of a PEM file, which a later error would quote."""
+    if "-----BEGIN" in str(path):
+        raise ConfigError(f"{name} takes the path of a file, not its contents")
 
 
 def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Setting]:
@@ -510,6 +519,15 @@ def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | 
     return defaults(scope) | given(scope, settings, config)
 
 
+def without_login(address: str) -> str:
+    """Return an address for an error message: without its parameters, and without what precedes an "@"."""
+    scheme = found[0] if (found := re.match(r"\s*[\w+.-]+:[/\\]+", address)) else ""
+    login, _, hosts = address.removeprefix(scheme).rpartition("@")
+    if "=" in login:  # the "@" may be in the value of a parameter
+        return f"{scheme}…"
+    return scheme + "…@" * bool(login) + re.sub(r"(?s)([?#;&=\s]).+", r"\1…", hosts)
+
+
 def as_text(value: Any) -> str:
     """Format a setting's value as Kafka clients do."""
     if isinstance(value, bool):
@@ -618,4 +636,5 @@ def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None
     arguments = ("partitions",) if scope == "topic" and shown is None else ()
     near = get_close_matches(name, [*rows, *arguments], n=1)
     hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(rows))}"
-    raise ConfigError(f"unknown {scope} setting {shown or name!r}: {hint}")
+    shown = re.sub(r"(?s)([\s:=]).+", r"\1…", shown or name)  # a value may be a password
+    raise ConfigError(f"unknown {scope} setting {shown!r}: {hint}")

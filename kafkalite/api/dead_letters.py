@@ -168,7 +168,8 @@ def _letter(record: RawRecord) -> DeadLetter:
         check_name(letter.source_topic or "")
     except InvalidTopicError:
         return letter._replace(source_topic=None)
-    return letter
+    is_own = str(letter.source_topic).partition("-")[0] in ("_sql", "_schemas")  # anyone may have written the header
+    return letter._replace(source_topic=None) if is_own else letter
 
 
 def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
@@ -182,7 +183,7 @@ def _listing(record: RawRecord) -> _Listing:
     try:
         found = json.loads(record.value or b"")
         return _Listing(found["topic_id"], int(found["partition"]), set(map(int, found["offsets"])))
-    except (KeyError, TypeError, ValueError) as error:
+    except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigError(
             f"resend keeps its state in the topic {record.topic!r}, which has another record at offset "
             f"{record.offset}: use that name for nothing else"

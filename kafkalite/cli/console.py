@@ -1,6 +1,8 @@
 """`kafkalite console`: a web UI for a store or a cluster."""
 
+import tempfile
 import webbrowser
+from pathlib import Path
 
 import rich_click as click
 
@@ -42,21 +44,27 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     def announce(address: str) -> None:
         output.note(f"{store} is shown at {address}\nPress Ctrl-C to stop")
         if not no_browser:
-            _open(address)
+            _open(address, Path(private))
 
     signals.terminate_like_ctrl_c()
-    with open_store(store, write=write) as opened:
+    with open_store(store, write=write) as opened, tempfile.TemporaryDirectory(prefix="kafkalite-console-") as private:
         try:
             serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)
         except KeyboardInterrupt:
             output.note("stopped")
 
 
-def _open(address: str) -> None:
-    """Open a graphical browser, if there is one. A text browser would take over the terminal."""
+def _open(address: str, private: Path) -> None:
+    """Open a graphical browser, if there is one. A text browser would take over the terminal.
+
+    Every user can read the browser's arguments, so it gets a page in a private directory that redirects to the address.
+    """
     try:
         browser = webbrowser.get()
     except webbrowser.Error:
         return
     if type(browser) is not webbrowser.GenericBrowser:
-        browser.open(address)
+        page = private / "console.html"
+        page.touch(0o600)
+        page.write_text(f'<!doctype html><meta http-equiv="refresh" content="0;url={address}">', encoding="ascii")
+        browser.open(page.as_uri())

@@ -13,6 +13,7 @@ their help says so.
 """
 
 import functools
+import re
 from collections.abc import Callable
 from difflib import get_close_matches
 from typing import Any, Final, TextIO, TypeVar
@@ -26,6 +27,7 @@ import kafkalite
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import ARGUMENT, ENVIRONMENT, OPTION, store_of
 from kafkalite.cli.position import PositionType
+from kafkalite.config import without_login
 
 MAX_SHOWN_TOPICS: Final = 10
 _CONNECTION: Final = f"{__name__}.connection"
@@ -42,7 +44,8 @@ def store_argument(command: F, *, allows_url: bool = False) -> F:
     def with_store(*args: Any, store_named: str | None, store: str | None = None, **kwargs: Any) -> Any:
         source = get_current_context().get_parameter_source(OPTION)
         if store and store_named and store != store_named and source is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"two stores were specified, {store!r} and --store {store_named!r}: omit one")
+            first, second = (without_login(one) if ":" in one else one for one in (store, store_named))
+            raise click.UsageError(f"two stores were specified, {first!r} and --store {second!r}: omit one")
         return command(*args, store=_given(store or store_named, allows_url=allows_url), **kwargs)
 
     argument = click.argument(ARGUMENT, required=False, type=click.Path())
@@ -83,6 +86,11 @@ def _given(store: str | None, *, allows_url: bool) -> str:
         )
     if store == ":memory:":
         raise click.UsageError("':memory:' is a store inside one process: pass a file, for example in /dev/shm")
+    if is_url(store) and without_login(store) != store:  # before any message can quote it
+        raise click.UsageError(
+            f"{without_login(store)!r} is not the address of a cluster: use kafka://HOST:PORT, and put the login in "
+            "the file of --command-config"
+        )
     if is_url(store) and not allows_url:
         raise click.UsageError(
             f"{store!r} is a network address, and this command works on a store's files: run it on the server's host, "
@@ -121,18 +129,17 @@ def settings_option(command: F) -> F:
 
 
 def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) -> dict[str, str] | None:
-    """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
+    """Parse a file of NAME=VALUE or NAME: VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
     with file:
         lines = [line.strip() for line in file]
     found = {}
     for number, line in enumerate(lines, start=1):
-        name, separator, value = line.partition("=")
         if line and not line.startswith("#"):
-            if not separator:
+            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*[=:]\s*(.*)", line)):
                 raise click.BadParameter(f"line {number} is not NAME=VALUE")  # not shown: it may be a password
-            found[name.strip()] = value.strip()
+            found[pair[1]] = pair[2]
     return found
 
 

@@ -29,12 +29,17 @@ HEADERS: Final = {
 }
 
 
+def has_token(scope: Scope, token: str) -> bool:
+    """Return whether an HTTP request has the token."""
+    return secrets.compare_digest(Headers(scope=scope).get("authorization", "").encode(), f"Bearer {token}".encode())
+
+
 class Access:
     """ASGI middleware that passes only authorized requests."""
 
     def __init__(self, app: ASGIApp, token: str) -> None:
         self._app = app
-        self._authorization = f"Bearer {token}".encode()
+        self._token = token
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Reject unauthorized requests, and add the security headers to every response."""
@@ -58,6 +63,6 @@ class Access:
         expected = {"origin": f"http://{host}", "sec-fetch-site": "same-origin"}
         if any(headers.get(name, value) != value for name, value in expected.items()):
             return "Only the console's own page may send this request."
-        if not secrets.compare_digest(headers.get("authorization", "").encode(), self._authorization):
+        if not has_token(scope, self._token):
             return "Open the URL that `kafkalite console` printed: it contains the token."
         return None

@@ -1,18 +1,25 @@
 """Runs the console on this machine until Ctrl-C."""
 
+import asyncio
 import logging
 import mimetypes
 import secrets
 import socket
 from collections.abc import Callable
 from types import FrameType
+from typing import Final
 
 import uvicorn
+from starlette.types import ASGIApp, Receive, Scope, Send
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 import kafkalite
-from kafkalite.console.access import HOSTS
+from kafkalite.console.access import HOSTS, has_token
 from kafkalite.console.app import app
 from kafkalite.console.query import Config
+
+MAX_UNAUTHENTICATED: Final = 64
+"""Connections that have not sent the token. A new one replaces the oldest."""
 
 
 def serve(
@@ -42,9 +49,35 @@ def serve(
     token = secrets.token_urlsafe()
     with socket.create_server((HOSTS[0], port)) as listener:
         console = app(store, target, token, write=write, config=config)
-        server_config = uvicorn.Config(console, log_config=None, access_log=False, timeout_graceful_shutdown=1)
+        server_config = _limited(console, token)
         on_ready(f"http://{HOSTS[0]}:{listener.getsockname()[1]}/?token={token}")  # early connections are queued
         _Server(server_config).run([listener])
+
+
+def _limited(console: ASGIApp, token: str) -> uvicorn.Config:
+    """Configure a server whose descriptors other users of this machine cannot use up."""
+    unauthenticated: dict[object, asyncio.Transport] = {}
+
+    class Connection(H11Protocol):
+        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+            super().connection_made(transport)
+            unauthenticated[self.client] = transport
+            if len(unauthenticated) > MAX_UNAUTHENTICATED:
+                unauthenticated.pop(next(iter(unauthenticated))).abort()
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            unauthenticated.pop(self.client, None)
+            super().connection_lost(exc)
+
+    async def application(scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "http" and has_token(scope, token):
+            unauthenticated.pop(scope["client"], None)
+        await console(scope, receive, send)
+
+    return uvicorn.Config(
+        application, http=Connection, ws="none", proxy_headers=False, backlog=MAX_UNAUTHENTICATED // 4, log_config=None,
+        access_log=False, timeout_graceful_shutdown=1,
+    )  # fmt: skip
 
 
 class _Server(uvicorn.Server):

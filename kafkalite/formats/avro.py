@@ -15,12 +15,11 @@ from fastavro import parse_schema
 from fastavro.read import LOGICAL_READERS
 
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.decoded import OutOfRange
+from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, Allowance, OutOfRange
 
-MAX_VALUES: Final = 1024
-MAX_VALUES_PER_BYTE: Final = 16
-"""Data may have `MAX_VALUES` items and fields in total, plus this many for each of its bytes."""
 MAX_VARINT_BYTES: Final = 10
+MAX_NAME_CHARACTERS: Final = 1 << 23
+"""The namespaces of all types in a schema together. A parser copies a namespace into each name that it applies to."""
 
 _TRUNCATED: Final = "it ends in the middle of a value"
 
@@ -28,12 +27,7 @@ _TRUNCATED: Final = "it ends in the middle of a value"
 class _Input(BytesIO):
     """The data of one key or value."""
 
-    values_left: int
-
-    def count(self, values: int) -> None:
-        self.values_left -= values
-        if self.values_left < 0:
-            raise DeserializationError(f"it has more than {MAX_VALUES} values plus {MAX_VALUES_PER_BYTE} per byte")
+    count: Callable[[int], None]
 
     def take(self, size: int) -> bytes:
         data = self.read(size)
@@ -84,8 +78,25 @@ def parse(text: str, referenced: Iterable[str]) -> tuple[Any, dict[str, Any]]:
     """Return a schema and its named types, given the schemas that it uses, dependencies first."""
     names: dict[str, Any] = {}
     for each in dict.fromkeys(referenced):
-        parse_schema(json.loads(each), names)
-    return parse_schema(json.loads(text), names), names
+        parse_schema(bounded(json.loads(each)), names)
+    return parse_schema(bounded(json.loads(text)), names), names
+
+
+def bounded(document: Any) -> Any:
+    """Return a schema's JSON, which need not be valid. Raises `ValueError` if its full names would be too large."""
+    total, parts = 0, [(document, 0)]
+    for part, length in parts:  # the list grows
+        total += length
+        if isinstance(part, list):
+            parts += [(each, length) for each in part]
+        elif isinstance(part, dict):
+            name, namespace = part.get("name"), part.get("namespace")
+            own = len(namespace) if isinstance(namespace, str) else 0
+            inner = max(length, own, name.rfind(".") if isinstance(name, str) else 0)
+            parts += [(part[key], inner) for key in ("type", "fields", "items", "values") if key in part]
+    if total > MAX_NAME_CHARACTERS:
+        raise ValueError(f"the full names of its types have more than {MAX_NAME_CHARACTERS} characters: shorten them")
+    return document
 
 
 def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
@@ -97,7 +108,7 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
 
     def read(content: bytes) -> Any:
         data = _Input(content)
-        data.values_left = MAX_VALUES + MAX_VALUES_PER_BYTE * len(content)
+        data.count = Allowance(len(content)).spend
         value = read_root(data)
         if rest := data.read():
             raise DeserializationError(f"it has {len(rest)} more bytes than its schema describes")
@@ -119,9 +130,10 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
     match schema["type"]:
         case "record" | "error":
             fields = [(field["name"], _compile(field["type"], named)) for field in schema["fields"]]
+            weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _ in fields)
 
             def read_record(data: _Input) -> dict[str, Any]:
-                data.count(len(fields))
+                data.count(weight)
                 return {name: read(data) for name, read in fields}
 
             return read_record
@@ -132,7 +144,13 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
             key, value = _PRIMITIVES["string"], _compile(schema["values"], named)
             return lambda data: {key(data): value(data) for _ in data.items()}
         case "enum":
-            return lambda data: data.choose(schema["symbols"])
+
+            def read_symbol(data: _Input) -> Any:
+                symbol = data.choose(schema["symbols"])
+                data.count(len(symbol) // CHARACTERS_PER_VALUE)
+                return symbol
+
+            return read_symbol
         case "fixed":
             return lambda data: data.take(schema["size"])
     return _compile(schema["type"], named)

@@ -1,11 +1,73 @@
-"""Decoded values that Python or JSON cannot represent, and how they are written as JSON."""
+"""Untrusted values: limits on their size, malformed entries, and values that Python or JSON cannot represent."""
 
 import json
 import math
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
+
+from kafkalite.errors import DeserializationError
+from kafkalite.log import log
+
+T = TypeVar("T")
+
+MAX_VALUES: Final = 1024
+MAX_VALUES_PER_BYTE: Final = 16
+"""Data may have `MAX_VALUES` items and fields in total, plus this many for each of its bytes."""
+MAX_LARGE_VALUES: Final = 1 << 18
+MAX_LARGE_VALUES_PER_BYTE: Final = 2
+"""A second limit of the same form, which is the lower one for large data."""
+CHARACTERS_PER_VALUE: Final = 64
+"""Names and defaults come from the schema, so the data can repeat them at no cost. This many count as one value."""
+
+
+class Allowance:
+    """The values that data of some size may still decode to."""
+
+    __slots__ = ("_left", "_limit")
+
+    def __init__(self, size: int) -> None:
+        self._limit = min(MAX_VALUES + MAX_VALUES_PER_BYTE * size, MAX_LARGE_VALUES + MAX_LARGE_VALUES_PER_BYTE * size)
+        self._left = self._limit
+
+    def spend(self, values: int) -> None:
+        """Count values. Raises `DeserializationError` if there are too many."""
+        self._left -= values
+        if self._left < 0:
+            raise DeserializationError(f"it has more than {self._limit} values, the limit for its size")
+
+
+_Number = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]
+
+
+class _Reference(msgspec.Struct):
+    name: str
+    subject: str
+    version: int
+
+
+class Registered(msgspec.Struct):
+    """What all readers of the topic `_schemas` rely on in the value of a schema."""
+
+    subject: str
+    version: _Number
+    id: _Number
+    schema: str
+    kind: str | None = msgspec.field(default=None, name="schemaType")
+    descriptor: str | None = None
+    references: list[_Reference] | None = None
+
+
+def entry(topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> T | None:
+    """Decode the JSON of a record in one of kafkalite's own topics. A malformed one is logged, and is None."""
+    try:
+        return None if value is None else msgspec.json.decode(value, type=kind)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        log().warning(
+            "the record with key %.200r in topic %r is malformed, and is ignored: %.200s", key, topic, str(error)
+        )
+        return None
 
 
 class OutOfRangeError(Exception):

@@ -17,6 +17,7 @@ from typing import Final, Literal, NamedTuple
 
 from kafkalite import (
     ConfigError,
+    CorruptRecordError,
     KafkaliteError,
     ProducerFencedError,
     Store,
@@ -174,6 +175,8 @@ class Session:
         # From now on an earlier mirror cannot commit, so its progress can be read.
         self._progress_topic = target.topic(TOPIC, cleanup_policy="compact")
         self._topics: dict[str, MirroredTopic] = {}
+        self._malformed: dict[str, CorruptRecordError] = {}
+        """The topics that are not copied, because their progress cannot be read."""
         self._groups = GroupOffsets(source, target)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
@@ -198,6 +201,8 @@ class Session:
             if committed is not None:
                 self._groups.sync(committed, self._topics)
             self._report(0, self._lag())
+            if until == "end" and self._malformed:
+                raise next(iter(self._malformed.values()))
             if until == "end" or stop.is_set():
                 return
             if is_idle:
@@ -206,7 +211,7 @@ class Session:
     def _sync_topics(self, stop: threading.Event) -> None:
         """Start copying new topics, and synchronize the settings of the others."""
         names = [name for name in self._source.topics() if self._is_selected(name)]
-        new = [name for name in names if name not in self._topics]
+        new = [name for name in names if name not in self._topics and name not in self._malformed]
         for name in self._topics.keys() & set(names):
             self._topics[name].sync_settings()
         if new:
@@ -214,7 +219,9 @@ class Session:
             known = read_settled(self._target, self._progress_topic, self._producer, stop)
             if known is None:
                 return
-            added = [MirroredTopic.open_copy(self._source, self._target, name, known) for name in new]
+            self._malformed |= {name: error for name, error in known.malformed.items() if name in new}
+            new = [name for name in new if name not in self._malformed]
+            added = [MirroredTopic.open_copy(self._source, self._target, name, known.progress) for name in new]
             with self._producer.transaction() as transaction:
                 for topic in added:
                     for number in range(len(topic.partitions)):
@@ -225,7 +232,7 @@ class Session:
         """Raise `TopicSettingsError` for a topic that is mirrored from the target into the source."""
         if TOPIC not in self._source.topics():
             return
-        for topic_partition, progress in read_progress(self._source.topic(TOPIC, create=False)).items():
+        for topic_partition, progress in read_progress(self._source.topic(TOPIC, create=False)).progress.items():
             if topic_partition.topic in names and progress.source_id == self._target.cluster_id:
                 raise TopicSettingsError(
                     f"topic {topic_partition.topic!r} of the source is mirrored from the target, and would be copied "

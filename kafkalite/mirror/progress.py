@@ -13,10 +13,11 @@ without a value is a barrier: see `read_settled`.
 """
 
 import json
+import logging
 import threading
 from collections.abc import Mapping
 from time import monotonic
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
 from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Store, Topic, TopicPartition
@@ -29,6 +30,7 @@ SETTLE_SECONDS: Final = 90.0
 """How long to wait for another mirror's transaction. A killed mirror's is aborted after 60 seconds."""
 SETTLE_POLL_SECONDS: Final = 0.2
 
+log: Final = logging.getLogger("kafkalite.mirror")
 RawTopic = Topic[bytes, bytes | None]
 
 
@@ -76,14 +78,19 @@ class Progress:
         return progress
 
 
+class Known(NamedTuple):
+    """The latest progress of all partitions, and the error for each topic whose progress is malformed."""
+
+    progress: dict[TopicPartition, Progress]
+    malformed: dict[str, CorruptRecordError]
+
+
 def key_of(topic_partition: TopicPartition) -> bytes:
     """Return the key of a partition's progress record."""
     return f"{topic_partition.topic}/{topic_partition.partition}".encode()
 
 
-def read_settled(
-    store: Store, topic: RawTopic, producer: Producer, stop: threading.Event
-) -> dict[TopicPartition, Progress] | None:
+def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: threading.Event) -> Known | None:
     """Return all progress that was committed before the call, or None if `stop` is set first.
 
     Mirrors of several sources share the topic, and one mirror's open transaction hides all later records. This function
@@ -115,20 +122,23 @@ def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
     return any(batch.offsets[-1] == end - 1 for batch in topic.batches(partition, start=start, until=end))
 
 
-def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> dict[TopicPartition, Progress]:
-    """Return the latest progress of all partitions. Raises `CorruptRecordError`."""
+def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> Known:
+    """Read the latest record of each partition. Malformed ones are logged."""
     latest = {record.key: record for record in topic.read(until=ends or "end") if record.key != BARRIER}
-    progress = {}
+    known = Known({}, {})
     for key, record in latest.items():
+        name, _, partition = (key or b"").decode(errors="replace").rpartition("/")
         try:
-            name, _, partition = (key or b"").decode().rpartition("/")
-            progress[TopicPartition(name, int(partition))] = Progress.decode(record.value or b"")
-        except (ValueError, TypeError, LookupError) as error:
-            raise CorruptRecordError(
-                f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r}): only mirrors "
-                "may write to this topic; append the record of its key that was there before"
-            ) from error
-    return progress
+            known.progress[TopicPartition(name, int(partition))] = Progress.decode(record.value or b"")
+        except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
+            problem = CorruptRecordError(
+                f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r:.200}): only "
+                "mirrors may write to this topic; append the record of its key that was there before"
+            )
+            log.warning("%s", str(problem))
+            if partition.isdecimal():
+                known.malformed[name] = problem
+    return known
 
 
 def checksum(timestamp_ms: int, key: bytes | None, value: bytes | None) -> int:

@@ -163,7 +163,7 @@ def _text(subjects: Subjects, request: Request, version: Version) -> Any:
     )
 
 
-def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
+def look_up_schema(subjects: Subjects, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
     fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
@@ -174,7 +174,8 @@ def _look_up_schema(subjects: Subjects, request: Request) -> Outcome:
     return _describe(subjects, request, version), ()
 
 
-def _register(subjects: Subjects, request: Request) -> Outcome:
+def register(subjects: Subjects, request: Request) -> Outcome:
+    """Add the request's schema to a subject, unless it is there already."""
     (subject,) = request.path
     _check_subject(subject)
     fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
@@ -417,10 +418,10 @@ def _delete_mode(subjects: Subjects, request: Request) -> Outcome:
 ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Outcome]]] = {
     ("GET", ""): lambda *_: ({}, ()),
     ("GET", "subjects"): _list_subjects,
-    ("POST", "subjects/*"): _look_up_schema,
+    ("POST", "subjects/*"): look_up_schema,
     ("DELETE", "subjects/*"): _delete_subject,
     ("GET", "subjects/*/versions"): _list_versions,
-    ("POST", "subjects/*/versions"): _register,
+    ("POST", "subjects/*/versions"): register,
     ("GET", "subjects/*/versions/*"): _get_version,
     ("DELETE", "subjects/*/versions/*"): _delete_version,
     ("GET", "subjects/*/versions/*/schema"): _get_text,

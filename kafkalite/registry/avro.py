@@ -12,6 +12,8 @@ from typing import Any, Final, NamedTuple
 
 from fastavro.schema import SchemaParseException, parse_schema
 
+from kafkalite.formats.avro import bounded
+
 PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "int": ("long", "float", "double"),
     "long": ("float", "double"),
@@ -40,8 +42,8 @@ def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
     names: dict[str, Any] = {}
     try:
         for reference in references:
-            parse_schema(reference, names, _force=True)
-        parsed = AvroSchema(parse_schema(document, names, _force=True), names)
+            parse_schema(bounded(reference), names, _force=True)
+        parsed = AvroSchema(parse_schema(bounded(document), names, _force=True), names)
         for name, definition in names.items():
             fields = [field["name"] for field in definition.get("fields", ())]
             if len(set(fields)) < len(fields):

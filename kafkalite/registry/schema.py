@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
+from kafkalite.formats.avro import bounded
 from kafkalite.formats.protobuf import descriptors, printer
 from kafkalite.registry import avro, json_constraints, json_schema, protobuf
 from kafkalite.registry.api_error import INVALID_SCHEMA, ApiError
@@ -110,7 +111,8 @@ def identity(fields: Fields) -> str:
         return json.dumps({**fields, "schema": text, DESCRIPTOR: None}, sort_keys=True)
     parsed = document(fields["schema"])
     if fields.get("schemaType", AVRO) == AVRO:
-        parsed = avro.normalize(parsed)
+        with _rejecting(AVRO):
+            parsed = avro.normalize(bounded(parsed))
     return json.dumps({**fields, "schema": parsed}, sort_keys=True)
 
 

@@ -7,6 +7,7 @@ The store's ACLs for the topic `_schemas` apply: every request needs READ, and r
 WRITE. Registering a schema that already exists changes nothing.
 """
 
+import contextlib
 import json
 import logging
 import os
@@ -14,7 +15,7 @@ from typing import Any, Final, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
 
 from kafkalite import KafkaliteError, RecordTooLargeError, Store, UnsupportedError
-from kafkalite.registry.api import Outcome, Request, route
+from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
@@ -123,14 +124,18 @@ class _Handler(Handler):
         self._authorize(client, "READ")
         address = urlsplit(self.path)
         handler, path = route(self.command, address.path)
+        if self.command in ("PUT", "DELETE"):
+            self._authorize(client, "WRITE")
         request = Request(path, dict(parse_qsl(address.query)), _json(body))
         request.check_query()
 
         def decide(subjects: Subjects) -> Outcome:
-            result, changes = handler(subjects, request)
-            if changes:
+            if handler is register and self.missing_right(client, "WRITE", "TOPIC", TOPIC):
+                with contextlib.suppress(ApiError):  # it may only find a schema that the subject already has
+                    subjects.version(path[0], None)
+                    return look_up_schema(subjects, request._replace(query={**request.query, "deleted": "false"}))
                 self._authorize(client, "WRITE")
-            return result, changes
+            return handler(subjects, request)
 
         return self.server.schemas.run(decide)
 

@@ -18,6 +18,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+import msgspec
+
+from kafkalite.formats.decoded import Registered
 from kafkalite.registry import schema
 from kafkalite.registry.api_error import SUBJECT_NOT_FOUND, VERSION_NOT_FOUND, ApiError
 from kafkalite.registry.schema import Fields
@@ -66,8 +69,8 @@ class Subjects:
         try:
             fields = json.loads(key or b"")
             self._apply(fields["keytype"], fields, key or b"", json.loads(value) if value else None)
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError, ApiError) as error:
-            log.warning("a record of _schemas is not a registry record, and is ignored: key %r, %r", key, error)
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError, ApiError) as error:
+            log.warning("a record of _schemas is not a registry record, and is ignored: key %.200r, %.200r", key, error)
 
     def _apply(self, kind: str, key: Any, raw_key: bytes, value: Any) -> None:
         subject: Any = key.get("subject")
@@ -77,8 +80,9 @@ class Subjects:
         match kind:
             case "SCHEMA":
                 versions = self._versions.setdefault(subject, {})
-                versions.pop(key["version"], None)
-                if value is not None:
+                if value is None:
+                    versions.pop(key["version"], None)
+                else:
                     versions[int(key["version"])] = added = _version(subject, raw_key, value)
                     self._last_id = max(self._last_id, added.schema_id)
             case "DELETE_SUBJECT" if value is not None:
@@ -178,6 +182,7 @@ class Subjects:
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:
+    msgspec.convert(value, Registered)
     fields = {name: value[name] for name in (*schema.FIELDS, schema.DESCRIPTOR) if value.get(name)}
     schema.references(fields)
     if fields.get("schemaType") == schema.AVRO:

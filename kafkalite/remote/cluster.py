@@ -18,6 +18,7 @@ from confluent_kafka.admin import (
     AdminClient,
 )
 
+from kafkalite.config import without_login
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -42,7 +43,7 @@ POLL_SECONDS: Final = 0.02
 """The interval between checks for a topic that was just created or deleted. Brokers learn of it one by one."""
 CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
-_HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[^\s:/@\[\]]+)(:\d{1,5})?")
+_HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[\w.-]+)(:\d{1,5})?")
 _FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
 """Connection errors that a retry cannot fix."""
 
@@ -83,10 +84,9 @@ def hosts_of(target: str) -> str:
     """Return the URL's hosts and ports as `bootstrap.servers`. Raises `ConfigError`."""
     hosts = target.partition("://")[2].rstrip("/").split(",")
     if not all(map(_HOST.fullmatch, hosts)):
-        shown = re.sub(r"//.*@", "//…@", target)  # without a password
         raise ConfigError(
-            f"{shown!r} is not the address of a cluster: use kafka://HOST:PORT, with commas between hosts; "
-            "pass the username and password in config="
+            f"{without_login(target)!r} is not the address of a cluster: use kafka://HOST:PORT, with commas between "
+            "hosts; pass the username and password in config="
         )
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:{DEFAULT_PORT}" for host in hosts)
 

@@ -5,6 +5,7 @@ import ssl
 from pathlib import Path
 from typing import Final, NoReturn
 
+from kafkalite.config import refuse_pem
 from kafkalite.errors import ConfigError
 
 MISMATCHES: Final = {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
@@ -20,7 +21,8 @@ def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLC
     accept, such as an expired certificate, and `OSError` for unreadable files.
     """
     key = certificate if key is None else key
-    for path in (certificate, key):
+    for name, path in (("tls_cert", certificate), ("tls_key", key)):
+        refuse_pem(name, path)
         Path(path).open("rb").close()  # its error names the file; that of ssl does not
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:

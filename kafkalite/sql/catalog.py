@@ -8,10 +8,11 @@
 The ID is new with each creation, so a query never finds what a dropped query of the same name has left behind.
 """
 
+import logging
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Literal, NamedTuple, Self
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 from weakref import WeakValueDictionary
 from zlib import crc32
 
@@ -21,17 +22,21 @@ from kafkalite import (
     ClosedError,
     KafkaTimeoutError,
     ProducerFencedError,
+    QueryError,
     Store,
     TopicSettingsError,
     Transaction,
     TransactionStateError,
     UnknownTopicError,
 )
-from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC
+from kafkalite.formats.decoded import entry
+from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME
+
+_log: Final = logging.getLogger("kafkalite.sql")
 
 QUERY: Final = b"query:"
 CHECKPOINT: Final = b"checkpoint"
@@ -42,11 +47,15 @@ SETTLE_SECONDS: Final = 90.0
 SETTLE_POLL_SECONDS: Final = 0.02
 
 
+_Name = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9._-]+\Z")]
+_TopicName = Annotated[str, msgspec.Meta(pattern=r"\A(?!\.\.?\Z)[A-Za-z0-9._-]{1,249}\Z")]
+
+
 class Definition(msgspec.Struct, frozen=True):
     """A persistent query."""
 
-    name: str
-    id: str
+    name: _Name
+    id: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9]{1,32}\Z")]
     kind: Literal["INSERT", "STREAM", "TABLE"]
     sql: str
     """The statement, as it was written."""
@@ -55,9 +64,9 @@ class Definition(msgspec.Struct, frozen=True):
     """The SQL literal of each parameter."""
     now: str
     """The value of `now()`."""
-    sources: list[str]
+    sources: Annotated[list[_TopicName], msgspec.Meta(min_length=1)]
     """The topic that the query follows, and those that it joins."""
-    target: str
+    target: _TopicName
     on_error: str
     dead_letter: str | None
     types: dict[str, dict[str, str]]
@@ -157,14 +166,21 @@ class Catalog:
 
     def __init__(self, store: Store) -> None:
         self._records = read_latest(store, TOPIC)
-        definitions = (value for key, value in self._records.items() if key.startswith(QUERY))
-        decoded = (msgspec.json.decode(value, type=Definition) for value in definitions)
-        self.queries = {one.name.lower(): one for one in decoded}
+        self.queries: dict[str, Definition] = {}
+        for key, value in self._records.items():
+            if key and key.startswith(QUERY) and (one := entry(TOPIC, key, value, Definition)):
+                if key == key_of(one.name):
+                    self.queries[one.name.lower()] = one
+                else:
+                    _log.warning(
+                        "the record with key %.200r in topic %r has another query's name: it is ignored", key, TOPIC
+                    )
 
     def columns(self, topic: RawTopic) -> dict[str, Any] | None:
         """Return the entry for a topic's columns, unless it is for a deleted topic of the same name."""
-        entry: dict[str, Any] = msgspec.json.decode(self._records.get(KEY_PREFIX + topic.name.encode(), b"{}"))
-        return entry if entry.get("topic_id") == topic.topic_id else None
+        key = KEY_PREFIX + topic.name.encode()
+        found = entry(TOPIC, key, self._records.get(key), Declaration)
+        return msgspec.structs.asdict(found) if found and found.topic_id == topic.topic_id else None
 
     def is_declared(self, topic: RawTopic) -> bool:
         """Return whether a user has declared a topic's columns."""
@@ -173,8 +189,7 @@ class Catalog:
 
 def columns_record(topic: RawTopic, types: dict[str, str], *, is_fixed: bool) -> dict[bytes, bytes | None]:
     """Return the record that stores a topic's columns."""
-    entry = {"topic_id": topic.topic_id, "types": types, "fixed": is_fixed}
-    return {KEY_PREFIX + topic.name.encode(): msgspec.json.encode(entry)}
+    return {KEY_PREFIX + topic.name.encode(): msgspec.json.encode(Declaration(topic.topic_id, types, is_fixed))}
 
 
 def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
@@ -183,7 +198,31 @@ def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
         records = list(store.topic(definition.state_topic, create=False).tail(1))
     except UnknownTopicError:
         return None
-    return msgspec.json.decode(records[0].value or b"", type=Checkpoint) if records else None
+    if not records:
+        return None
+    found = entry(definition.state_topic, records[0].key, records[0].value, Checkpoint)
+    return found or Checkpoint("", definition.revision, definition.types, error=str(_malformed_state(definition)))
+
+
+def verified_checkpoint(definition: Definition, saved: dict[bytes, bytes]) -> Checkpoint:
+    """Remove the checkpoint from a query's saved state, and return it. Raises `QueryError` if anything is malformed."""
+    try:
+        checkpoint = msgspec.json.decode(saved.pop(CHECKPOINT), type=Checkpoint)
+        for key, value in saved.items():
+            if not key:
+                raise _malformed_state(definition)
+            msgspec.msgpack.decode(value, type=msgspec.Raw)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise _malformed_state(definition) from error
+    return checkpoint
+
+
+def _malformed_state(definition: Definition) -> QueryError:
+    """Return the error for a query whose topic has a record that the query has not written."""
+    return QueryError(
+        f"the state of the query {definition.name!r}, in the topic {definition.state_topic!r}, is malformed: DROP the "
+        "query, and create it again"
+    )
 
 
 class Claim:

@@ -139,7 +139,7 @@ class Run:
         saved = catalog.read_latest(store, definition.state_topic)
         committed = committed_offsets(store, definition)
         if CHECKPOINT in saved:
-            checkpoint = msgspec.json.decode(saved.pop(CHECKPOINT), type=Checkpoint)
+            checkpoint = catalog.verified_checkpoint(definition, saved)
         elif committed:
             raise QueryError(
                 f"the state of the query {definition.name!r}, in the topic {definition.state_topic!r}, was deleted: "

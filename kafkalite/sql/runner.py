@@ -83,7 +83,7 @@ class QueryRunner:
                     log.info("running the query %r", definition.name)
                     while run.lag and not self._is_stopped:
                         run.step()
-            except KafkaliteError as error:
+            except Exception as error:  # noqa: BLE001  (raised after the other queries have caught up)
                 errors.append(error)
                 if len(errors) > 1:
                     log.error("the query %r has failed: %s", definition.name, error)

@@ -14,6 +14,7 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kafkalite.config import without_login
 from kafkalite.errors import ConfigError
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions
@@ -22,7 +23,7 @@ from kafkalite.system.disk import Access
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """The format of `bootstrap.servers` in Kafka clients."""
-URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+@[\w.-]+:")
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+(:[^/\\]*)?@[\w.-]+:")
 """The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
 
 
@@ -136,17 +137,18 @@ def place_at(path: Path, *, is_directory: bool) -> Place:
 
 def _refuse_non_path(text: str) -> None:
     """Refuse what would silently become a local directory with a strange name."""
+    shown = without_login(text)
     if text.startswith("kafka://"):
-        raise ConfigError(f"{text!r} is a Kafka cluster, and this works only on a local store: pass a path")
+        raise ConfigError(f"{shown!r} is a Kafka cluster, and this works only on a local store: pass a path")
     if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
-        hosts = text if BOOTSTRAP.fullmatch(text) else text.removeprefix("kafka:").lstrip("/\\")
+        hosts = text if BOOTSTRAP.fullmatch(text) else shown.removeprefix("kafka:").lstrip("/\\")
         raise ConfigError(
-            f"{text!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
-            f"or './{text}' for a directory"
+            f"{shown!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
+            f"or './{shown}' for a directory"
         )
     if URL.match(text) or "://" in text:
         raise ConfigError(
-            f"{text!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
+            f"{shown!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
             "(TLS and SASL are chosen by security_protocol)"
         )
     if text.startswith(("~/", f"~{os.sep}")):

@@ -20,7 +20,11 @@ MAX_PENDING: Final = 1 << 16
 """Characters of an unfinished line that are kept back."""
 _UNPRINTABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 """Control characters, and the characters that break a line or reorder its text."""
-_PASSWORD: Final = re.compile(r"(://[^\s/:@]{0,256}:)[^\s/]{1,1024}@")
+_SECRETS: Final = (
+    (re.compile(r"(://[^\s/:@]{0,256}:)(?!\d{1,5}/)\S{1,1024}@"), r"\1***@"),
+    (re.compile(r"(?i)([?&;][\w.-]{0,64}(?:password|secret|jaas)[\w.-]{0,64}=)[^\s'\"]+"), r"\1***"),
+    (re.compile(r"(?s)(-----BEGIN [A-Z ]{0,32}PRIVATE KEY-----).*?(?=-----END|\Z)"), r"\1***"),
+)
 _STANDARD: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
@@ -30,8 +34,10 @@ def printable(text: str) -> str:
 
 
 def redacted(text: str) -> str:
-    """Hide the passwords in URLs."""
-    return _PASSWORD.sub(r"\1***@", text)
+    """Hide private keys, and the passwords in URLs."""
+    for pattern, replacement in _SECRETS:
+        text = pattern.sub(replacement, text)
+    return text
 
 
 class TextFormatter(logging.Formatter):

@@ -25,7 +25,7 @@ SDIST_CONTENTS = {
     ".gitattributes",
     ".github",
     *("kafkalite", "docs", "examples", "tests", ".ci"),
-    *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md"),
+    *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md", "SECURITY.md"),
     *(".gitignore", "MANIFEST.in", "pyproject.toml", "zensical.toml"),
     *("PKG-INFO", "kafkalite.egg-info", "setup.cfg"),  # setuptools adds these
 }

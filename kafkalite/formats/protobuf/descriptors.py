@@ -13,6 +13,7 @@ from google.protobuf.message import DecodeError
 from kafkalite.formats.protobuf.compiler import FILE_NAME, compile_text
 from kafkalite.formats.protobuf.known_imports import known_imports
 
+MAX_NAME_CHARACTERS: Final = 1024
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]+={0,2}")
 """No schema's text matches this: every statement has a space or punctuation."""
 
@@ -65,11 +66,25 @@ def load(schema: str, references: tuple[Source, ...]) -> Loaded:
     proto = _parse(schema, files)
     pool = DescriptorPool()
     try:
+        for file in (*_imports(proto.dependency, files), proto):
+            _check_names(file)
         for file in _imports(proto.dependency, files):
             pool.AddSerializedFile(file.SerializeToString())
         return Loaded(proto, pool.AddSerializedFile(_renamed(proto, FILE_NAME).SerializeToString()))
     except (TypeError, DecodeError) as error:
         raise ValueError(str(error)) from None
+
+
+def _check_names(file: Any) -> None:
+    """Refuse long names of scopes, which the pool copies into the full name of everything that they contain."""
+    scopes = [(one, len(file.package)) for one in (*file.message_type, *file.service)]
+    longest = len(file.package)
+    for scope, outer in scopes:  # the list grows
+        length = outer + 1 + len(scope.name)
+        longest = max(longest, length)
+        scopes += [(one, length) for one in getattr(scope, "nested_type", ())]
+    if longest > MAX_NAME_CHARACTERS:
+        raise ValueError(f"it has a full name of {longest} characters: use at most {MAX_NAME_CHARACTERS}")
 
 
 def _parse(schema: str, files: Mapping[str, Any]) -> Any:

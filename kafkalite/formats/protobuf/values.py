@@ -15,7 +15,7 @@ from typing import Any, Final
 from google.protobuf import json_format, message_factory
 
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.decoded import OutOfRange
+from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, Allowance, OutOfRange
 
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 DECIMAL: Final = "confluent.type.Decimal"
@@ -27,7 +27,12 @@ DYNAMIC: Final = frozenset(f"google.protobuf.{name}" for name in ("Struct", "Val
 """The types that represent arbitrary JSON."""
 MAX_PATH_LENGTH: Final = 100
 MAX_VARINT_BYTES: Final = 5
+SPARSE_BYTES: Final = 1 << 14
+"""Smaller data has the `Allowance` of this size: absent fields take no bytes, and most fields are often absent."""
+MAX_PARSED_FIELDS: Final = 1 << 28
+"""The size of data times the fields of its widest message. The parser allocates all fields even for an empty one."""
 
+_Convert = Callable[[Any, Allowance], Any]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SPECIAL: Final[Mapping[str, Callable[[Any], Any]]] = {
     TIMESTAMP: lambda time: _EPOCH + timedelta(seconds=time.seconds, microseconds=time.nanos // 1000),
@@ -72,53 +77,79 @@ def message_at(schema: Any, path: tuple[int, ...]) -> Any:
 def reader(descriptor: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes messages of a type, including the indexes before them."""
     parse = message_factory.GetMessageClass(descriptor).FromString
-    converters = _Converters()
+    converters, widest = _Converters(), _widest(descriptor)
 
     def read(data: bytes) -> Any:
+        if len(data) * widest > MAX_PARSED_FIELDS:
+            raise DeserializationError(f"it has {len(data)} bytes, too many for messages with {widest} fields")
         message = parse(data[read_path(data)[1] :])
         if not message.IsInitialized():
             raise DeserializationError(f"it lacks the required fields {message.FindInitializationErrors()}")
-        return converters.convert(message)
+        return converters.convert(message, Allowance(max(len(data), SPARSE_BYTES)))
 
     return read
+
+
+def _widest(descriptor: Any) -> int:
+    """Return the most fields of any type that a message of this type can contain."""
+    types, seen = [descriptor], {None, descriptor}
+    for each in types:  # the list grows
+        new = {field.message_type for field in each.fields} - seen
+        seen |= new
+        types += new
+    return max(len(each.fields) for each in types)
 
 
 class _Converters:
     """Converts messages. Each type is inspected once, when it first occurs."""
 
     def __init__(self) -> None:
-        self._by_type: dict[Any, Callable[[Any], Any]] = {}
+        self._by_type: dict[Any, _Convert] = {}
 
-    def convert(self, message: Any) -> Any:
+    def convert(self, message: Any, allowance: Allowance) -> Any:
         descriptor = message.DESCRIPTOR
+        if special := _SPECIAL.get(descriptor.full_name):
+            try:
+                return special(message)
+            except (ValueError, ArithmeticError):
+                return OutOfRange(self._for_message(descriptor)(message, allowance), descriptor.full_name)
         if descriptor not in self._by_type:
-            self._by_type[descriptor] = _SPECIAL.get(descriptor.full_name) or self._for_message(descriptor)
-        try:
-            return self._by_type[descriptor](message)
-        except (ValueError, ArithmeticError):
-            if descriptor.full_name not in _SPECIAL:
-                raise
-            return OutOfRange(self._for_message(descriptor)(message), descriptor.full_name)
+            self._by_type[descriptor] = self._for_message(descriptor)
+        return self._by_type[descriptor](message, allowance)
 
-    def _for_message(self, descriptor: Any) -> Callable[[Any], Any]:
+    def _for_message(self, descriptor: Any) -> _Convert:
         fields = [(field.name, field.has_presence, self._for_field(field)) for field in descriptor.fields]
-        return lambda message: {
-            name: None if has_presence and not message.HasField(name) else convert(getattr(message, name))
-            for name, has_presence, convert in fields
-        }
+        weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _, _ in fields)
 
-    def _for_field(self, field: Any) -> Callable[[Any], Any]:
+        def convert_message(message: Any, allowance: Allowance) -> dict[str, Any]:
+            allowance.spend(weight)
+            return {
+                name: None
+                if has_presence and not message.HasField(name)
+                else convert(getattr(message, name), allowance)
+                for name, has_presence, convert in fields
+            }
+
+        return convert_message
+
+    def _for_field(self, field: Any) -> _Convert:
         if is_map(field):
             convert = self._for_item(field.message_type.fields_by_number[2])
-            return lambda items: {_map_key(key): convert(items[key]) for key in sorted(items)}
+            return lambda items, allowance: {_map_key(key): convert(items[key], allowance) for key in sorted(items)}
         convert = self._for_item(field)
-        return (lambda items: list(map(convert, items))) if field.is_repeated else convert
+        return (lambda items, allowance: [convert(one, allowance) for one in items]) if field.is_repeated else convert
 
-    def _for_item(self, field: Any) -> Callable[[Any], Any]:
-        if field.enum_type is not None:
-            names = {value.number: value.name for value in reversed(field.enum_type.values)}  # the first alias wins
-            return lambda number: names.get(number) or str(number)
-        return self.convert if field.message_type is not None else lambda value: value
+    def _for_item(self, field: Any) -> _Convert:
+        if field.enum_type is None:
+            return self.convert if field.message_type is not None else lambda value, _: value
+        names = {value.number: value.name for value in reversed(field.enum_type.values)}  # the first alias wins
+
+        def name_of(number: int, allowance: Allowance) -> str:
+            name: str = names.get(number) or str(number)
+            allowance.spend(len(name) // CHARACTERS_PER_VALUE)
+            return name
+
+        return name_of
 
 
 def is_map(field: Any) -> bool:

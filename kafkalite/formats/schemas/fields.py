@@ -71,6 +71,8 @@ class Table(NamedTuple):
 
 Type = Fixed | Text | Blob | Chunks | Array | Table | type["Struct"]
 
+_SECRET_FIELDS: Final = ("auth_bytes", "salted_password", "hmac")
+
 Boolean = Annotated[bool, Fixed("?")]
 Int8 = Annotated[int, Fixed("b")]
 Int16 = Annotated[int, Fixed("h")]
@@ -146,7 +148,8 @@ class Struct:
         return hash(tuple(_values(self).items()))
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in _values(self).items())})"
+        shown = {name: ... if name in _SECRET_FIELDS else value for name, value in _values(self).items()}
+        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in shown.items())})"
 
 
 def _names(struct: type[Struct]) -> list[str]:

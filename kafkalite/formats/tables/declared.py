@@ -19,6 +19,7 @@ import msgspec
 import pyarrow as pa
 
 from kafkalite.errors import QueryError, StorePermissionError, UnknownTopicError
+from kafkalite.formats.decoded import entry
 from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.kinds import MAX_DIGITS, Kind
 from kafkalite.formats.tables.readers import MAX_OFFSET, StoreReader, offset_ranges, read_ranges
@@ -86,7 +87,7 @@ def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaratio
     for batch in read_ranges(topic, ranges):
         if key in batch.keys:
             latest = dict(zip(batch.keys, batch.values, strict=True))[key]
-    declaration = None if latest is None else msgspec.json.decode(latest, type=Declaration)
+    declaration = entry(TOPIC, key, latest, Declaration)
     return declaration if declaration is not None and declaration.topic_id == topic_id else None
 
 

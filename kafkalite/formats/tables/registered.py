@@ -22,8 +22,6 @@ from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ra
 TOPIC: Final = "_schemas"
 HEADER_SIZE: Final = 5
 
-_decode: Final = msgspec.json.Decoder().decode
-
 
 class UnreadableError(DeserializationError):
     """The data may be valid, but its schema is missing or has an unsupported type."""
@@ -107,16 +105,18 @@ class Schemas:
         registered = self._by_id.get(schema_id)
         if registered is None:
             raise UnreadableError(f"it names schema {schema_id}, which is not in the topic {TOPIC!r}")
-        kind = registered.get("schemaType", "AVRO")
+        kind = registered.get("schemaType") or "AVRO"
         if kind not in _PARSERS:
             return f"schema {schema_id} is of type {kind}: only {', '.join(_PARSERS)} can be read"
         referenced: dict[tuple[str, str, int], Any] = {}
-        self._collect(registered, referenced)
         try:
+            self._collect(registered, referenced)
             return _PARSERS[kind](registered, [(name, each) for (name, _, _), each in referenced.items()])
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra(f"decoding {kind.title()}", "registry", error)) from error
-        except ValueError as error:
+        except (UnreadableError, OSError, MemoryError):  # these may be temporary
+            raise
+        except Exception as error:  # noqa: BLE001  (each parser has its own errors)
             return f"schema {schema_id} is not valid: {error}"
 
     def _collect(self, schema: Any, referenced: dict[tuple[str, str, int], Any]) -> None:
@@ -142,8 +142,9 @@ class Schemas:
         offsets = offset_ranges(topic)[0]
         for batch in read_ranges(topic, {0: range(max(offsets.start, self._end), offsets.stop)}):
             for key, value in zip(batch.keys, batch.values, strict=True):
-                if value is not None and _decode(key or b"{}").get("keytype") == "SCHEMA":
-                    schema = _decode(value)
+                is_schema = (decoded.entry(TOPIC, key, key, dict) or {}).get("keytype") == "SCHEMA"
+                if is_schema and value and decoded.entry(TOPIC, key, value, decoded.Registered):
+                    schema = json.loads(value)
                     self._by_id[schema["id"]] = self._by_version[schema["subject"], schema["version"]] = schema
                     self._subjects.add(schema["subject"])
                     if not schema["subject"].endswith("-value"):

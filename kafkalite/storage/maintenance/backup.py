@@ -34,6 +34,7 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from kafkalite.config import without_login
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
@@ -131,7 +132,9 @@ def _errors_named(place: Place) -> Iterator[None]:
 def _place_of(target: str | os.PathLike[str]) -> Place:
     text = os.fspath(target)
     if not text or text == ":memory:" or text.startswith("kafka://"):
-        raise ConfigError(f"a backup cannot go to {text!r}: pass the path of a file or a directory that does not exist")
+        raise ConfigError(
+            f"a backup cannot go to {without_login(text)!r}: pass the path of a file or a directory that does not exist"
+        )
     return locate(text)
 
 

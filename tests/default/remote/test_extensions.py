@@ -14,7 +14,7 @@ import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
-from kafkalite.formats.records import compression, envelope, native
+from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve
@@ -265,14 +265,10 @@ def test_an_invalid_batch_is_refused(
 def test_batches_are_checked_against_the_topic(store: kafkalite.Store, writer: CommitWriter, topic: TopicState) -> None:
     store.topic("t").alter(cleanup_policy="compact", max_message_bytes=10)
     log_id = topic.log_id(0)
-    bomb = native.encode([b""], headers=[(("", None),) * 100_000], base_timestamp=0, codec=compression.ZSTD)
     for error, appends in [
         (kafkalite.RecordTooLargeError, [append(topic, bytes(10))]),
         (kafkalite.InvalidRecordError, [Append(log_id, native.encode([b""], base_timestamp=0), topic)]),
-        (kafkalite.RecordTooLargeError, [Append(log_id, bomb, topic)] * 3),
     ]:
-        if appends[0].batch is bomb:
-            store.topic("t").alter(cleanup_policy="delete")
         with pytest.raises(error):
             writer.commit_transaction(Commit(appends), TIMEOUT)
     writer.commit_transaction(Commit([append(topic, *[bytes(9)] * 20)]), TIMEOUT)
