@@ -5,7 +5,7 @@
     generations/N    written last: the snapshot of generation N is complete
     clock/N          the uploader's clock went back between the log's objects N - 1 and N
     restores/T       a restore has claimed the fencing token T; it is never deleted
-    conditional      empty: a second put of it must fail
+    conditional      an uploader checks at its start that it cannot overwrite this
 
 Only numbers order the objects. Their times serve to choose one for a restore, and to expire them.
 

@@ -79,10 +79,16 @@ class Bucket:
         if self._opened is None:
             root = Path(url2pathname(urlsplit(self.url).path)).resolve()
             if create:
-                disk.make_directory(root, 0o700)  # obstore's files do not have the store's permissions
+                disk.make_directory(root.resolve(), 0o700)  # obstore's files do not have the store's permissions
                 disk.flush_directory(root.parent)
             self._opened = LocalStore(root, automatic_cleanup=True)
         return self._opened
+
+    def _refuse_links(self, name: str) -> None:
+        """In a `file://` directory, which may itself be a link, obstore would follow those inside it."""
+        if self._is_local:
+            root = Path(url2pathname(urlsplit(self.url).path))
+            disk.refuse_links(root / name, *(root / one for one in Path(name).parents[:-1]))
 
     def _request(self, what: str, call: Callable[[], T]) -> T:
         disk.step(f"bucket {what}")
@@ -115,6 +121,7 @@ class Bucket:
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
                 return False
 
+        self._refuse_links(name)
         is_stored = self._request(f"put {name}", put)
         if self._is_local:
             _flush(Path(self._store().prefix), name)
@@ -122,7 +129,7 @@ class Bucket:
 
     def check_conditional_writes(self) -> None:
         """Raise `ConfigError` if the server overwrites an object that `create` must keep. One success is enough."""
-        if not self._is_checked and self.create(CONDITIONAL, b"") and self.create(CONDITIONAL, b""):
+        if not self._is_checked and self.create(CONDITIONAL, b"first") and self.create(CONDITIONAL, b"second"):
             raise ConfigError(
                 f"{self.url} ignores conditional writes (If-None-Match), so uploaders could overwrite each other's "
                 "objects: upgrade its server, or use another one"
@@ -140,6 +147,7 @@ class Bucket:
                 return found.bytes().to_bytes()
             return None
 
+        self._refuse_links(name)
         return self._request(f"get {name}", get)
 
     def sizes(self, directory: str, first: int = 0) -> dict[int, int]:
@@ -173,6 +181,8 @@ class Bucket:
             with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
                 obstore.delete(self._store(), names)
 
+        for name in names:
+            self._refuse_links(name)
         self._request(f"delete {names[0]}", delete)
 
 

@@ -7,7 +7,6 @@ old store that was too damaged to compare with the leader's journal is kept as N
 """
 
 import io
-import shutil
 import socket
 import tarfile
 from pathlib import Path
@@ -69,7 +68,7 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     """Receive a copy, and use it to replace the store at `path`, which no process has open here."""
     connected.settimeout(TIMEOUT)
     new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
-    shutil.rmtree(new, ignore_errors=True)
+    disk.remove_files(new)
     disk.make_directory(new, 0o700)
     try:
         _unpack(connected, new)
@@ -79,9 +78,9 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
         opening.adopt(resolve(new), epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
     except BaseException:
-        shutil.rmtree(new, ignore_errors=True)  # it takes as much space as the store, and may not be needed again
+        disk.remove_files(new)  # it takes as much space as the store, and may not be needed again
         raise
-    shutil.rmtree(old, ignore_errors=True)
+    disk.remove_files(old)
     if path.exists():
         disk.rename(path, old)
     disk.rename(new, path)
@@ -89,7 +88,7 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     if keeps_old:
         log().warning("the damaged store was moved to %s: delete it if no records are missing", old)
     else:
-        shutil.rmtree(old, ignore_errors=True)
+        disk.remove_files(old)
 
 
 def _unpack(connected: socket.socket, new: Path) -> None:

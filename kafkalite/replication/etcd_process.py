@@ -17,7 +17,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.log import log
 from kafkalite.replication.etcd import Etcd, Unanswered
 from kafkalite.replication.member import Member
@@ -61,6 +61,7 @@ class EtcdProcess:
             )
         self.has_data = self._finds_data() or _answers(me)
         disk.make_directory(directory)
+        self._refuse_links()
         tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
         self._command = [
             program, "--name", name, "--data-dir", str(directory / "data"), "--pre-vote",
@@ -73,6 +74,13 @@ class EtcdProcess:
         ]  # fmt: skip
         self._thread.start()
 
+    def _refuse_links(self) -> None:
+        """Raise `StoreLocationError` if etcd or this class would write to another file through a link."""
+        disk.refuse_links(*self._directory.rglob("*"))
+        for name in ("etcd.log", "etcd.log.1", "certificate.pem"):
+            with contextlib.suppress(FileNotFoundError):
+                disk.close(disk.open_file(self._directory / name, write=True))  # refuses a hard link
+
     def _finds_data(self) -> bool:
         """Return whether etcd has data. The directory alone proves nothing: it may be an empty mount point."""
         return (self._directory / "data" / "member" / "wal").exists()
@@ -83,8 +91,9 @@ class EtcdProcess:
             pass
         while (state := self._state()) is not None:
             try:
+                self._refuse_links()
                 failure = f"etcd exited with status {self._run(state)}: {self.last_message()}"
-            except OSError as error:
+            except (KafkaliteError, OSError) as error:
                 failure = f"etcd could not be started: {error}"
             previous, self._failure = self._failure, failure
             if not self._ending.wait(PAUSE) and failure != previous:
@@ -101,8 +110,9 @@ class EtcdProcess:
             if self._ending.is_set():  # `close` did not see it
                 self._process.kill()
             while True:
-                with contextlib.suppress(OSError):  # a full disk must not start a second etcd
+                with contextlib.suppress(KafkaliteError, OSError):  # a full disk must not start a second etcd
                     if disk.file_size(output.fileno()) > MAX_LOG_BYTES:
+                        self._refuse_links()
                         shutil.copyfile(self.log_path, self.log_path.with_suffix(".log.1"))
                         output.truncate(0)
                 with contextlib.suppress(subprocess.TimeoutExpired):

@@ -111,6 +111,7 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
             file.write(signed + authority.read_text(encoding="ascii"))
         key.rename(path)
     certificate = path.with_name(f"{path.stem}-certificate.pem")
+    certificate.unlink(missing_ok=True)  # it may be a link
     certificate.write_text(Secret(path).certificate, encoding="ascii")
     return certificate
 

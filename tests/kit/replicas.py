@@ -6,11 +6,11 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import kafkalite
-from kafkalite.replication.member import parse_peers
+from kafkalite.replication.member import Member, parse_peers
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import HostStatus, ask_host, summarize
 from kafkalite.system import disk
@@ -32,6 +32,8 @@ class Replicas:
         self.peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in NAMES)
         self.secret: Path | None = None
         self.source = Path(kafkalite.__file__).parent.parent
+        self.program: Callable[[str], list[str]] = lambda _: ["-m", "kafkalite"]
+        """Python's arguments that run a host, by its name."""
         self.url = "kafka://" + ",".join(one.bootstrap for one in parse_peers(self.peers).values())
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -43,17 +45,22 @@ class Replicas:
     def spawn(self, name: str, directory: str, peers: str) -> "subprocess.Popen[bytes]":
         """Start a host that the caller looks after."""
         secret = [] if self.secret is None else ["--secret", str(self.secret)]
-        command = [sys.executable, "-P", "-m", "kafkalite", "cluster", "run", f"{self.directory / directory}/"]
+        command = [sys.executable, "-P", *self.program(name), "cluster", "run", f"{self.directory / directory}/"]
         with (self.directory / f"{directory}.log").open("ab") as log:
             return subprocess.Popen(
                 [*command, "--name", name, "--peers", peers, *secret, *self._options],
                 stdout=log, stderr=log, env=os.environ | {"PYTHONPATH": str(self.source)}, start_new_session=True,
             )  # fmt: skip
 
+    def members(self) -> dict[str, Member]:
+        return parse_peers(self.peers, None if self.secret is None else Secret(self.secret))
+
     def status(self) -> list[HostStatus]:
         """The rows of `kafkalite cluster status`."""
-        members = parse_peers(self.peers, None if self.secret is None else Secret(self.secret))
-        return summarize({name: ask_host(member) for name, member in members.items()})
+        return summarize({name: ask_host(member) for name, member in self.members().items()})
+
+    def signal(self, name: str, number: int) -> None:
+        self._running[name].send_signal(number)
 
     def leader(self) -> str:
         """Wait until all hosts are in sync, and return the leader."""

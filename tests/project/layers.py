@@ -158,7 +158,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "shutil": {
         "cli.sql_output": "reads the width of the terminal",
         "storage.maintenance.backup": "removes what a killed backup left",
-        "replication.copying": "removes a replaced store, and unfinished copies",
         "replication.etcd_process": "finds the program etcd, and rotates its log",
         "replication.secret": "finds the program openssl",
     },

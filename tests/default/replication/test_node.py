@@ -6,16 +6,18 @@ import random
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.errors import StoreFullError
+from kafkalite.errors import NotLeaderError, StoreFullError
 from kafkalite.replication import leader as leader_module
 from kafkalite.replication import node as node_module
 from kafkalite.replication.connection import (
+    ACK,
     COPY,
     DATA,
     FORWARD,
@@ -24,6 +26,7 @@ from kafkalite.replication.connection import (
     MAGIC,
     MAX_BYTES,
     REFUSED,
+    STALLED,
     STATUS,
     TAIL,
     Connection,
@@ -37,6 +40,7 @@ from kafkalite.replication.member import Member, parse_peers
 from kafkalite.replication.node import Node
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.versions import own_versions
+from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.recovery import End
@@ -339,3 +343,90 @@ def test_a_leader_sends_nothing_to_an_incompatible_follower(node: Node, caplog: 
             with pytest.raises(ConnectionError, match="closed"):
                 follower.receive()
     assert "upgrade host b" in caplog.text
+
+
+def test_a_leader_of_the_previous_epoch_is_refused(node: Node, peer: Connection) -> None:
+    node._promise(5)
+    peer.send(Message(HELLO, 4, body=facts(leader="b:1", store=node.engine.journal.store_id.hex())))
+    assert peer.receive()[:2] == (REFUSED, 5)
+
+
+def test_a_replica_that_is_not_in_sync_does_not_take_over(node: Node, etcd: Mock) -> None:
+    record = LeadershipRecord(1, "b:1", ["b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    node._take_over(record, Found(record._asdict(), 1), NOTHING)
+    assert not etcd.replace.called
+
+
+@pytest.fixture
+def followers(node: Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Connection]]:
+    """The connections of `b` and `c` to this leader. They have its journal, and it is open."""
+    monkeypatch.setattr(leader_module, "LATE", HOUR)
+    with contextlib.ExitStack() as stack:
+        ports = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "bc"}
+        moved = {name: Member(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
+        node.members, connections = {**node.members, **moved}, []
+        take_over(node)
+        assert node.leader is not None
+        for name, port in ports.items():
+            connections.append(one := stack.enter_context(contextlib.closing(Connection(port.accept()[0], 60))))
+            one.receive()
+            one.send(Message(TAIL, 2, body=facts(copy=f"{name}:1", boundaries=[node.leader.rules.end])))
+            acknowledge(node, one)
+        until(lambda: node.is_leading)
+        yield connections
+
+
+def acknowledge(node: Node, follower: Connection, body: bytes = b"") -> None:
+    assert node.leader is not None
+    answer = Message(ACK, 2, position=node.leader.rules.end.position, body=body)
+    follower.receive()
+    follower.send(answer)
+
+
+def test_a_read_waits_for_answers_to_later_messages(
+    node: Node, followers: list[Connection], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first answers may have waited in the network while this leader was paused, and another took over."""
+    monkeypatch.setattr(leader_module, "ISOLATION_SECONDS", 60)
+    leader = node.leader
+    assert leader is not None
+    for one in followers:
+        one.socket.recv(1, socket.MSG_PEEK)
+    with ThreadPoolExecutor() as pool:
+        proof = pool.submit(leader.prove)
+        until(lambda: leader.rules.round)
+        for is_proved in (False, True):
+            for one in followers:
+                acknowledge(node, one)
+                one.socket.recv(1, socket.MSG_PEEK)  # the leader has taken the answer
+            assert leader.rules.is_proved(1) == is_proved
+        proof.result()
+
+
+@pytest.mark.usefixtures("followers")
+def test_without_its_followers_a_leader_asks_etcd(node: Node, etcd: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_module, "ISOLATION_SECONDS", 60)
+    leader = node.leader
+    assert leader is not None
+    record = leader.record._asdict()
+    etcd.get.side_effect = lambda *names: [Found(dict(record), 2), NOTHING][: len(names)]
+    leader.prove()
+    record.update(epoch=3, leader="b:1", term="another")
+    with pytest.raises(NotLeaderError, match="another leader"):
+        leader.prove()
+
+
+def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(
+    node: Node, followers: list[Connection], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, (first, _) = node.leader, followers
+    assert leader is not None
+    acknowledge(node, first, STALLED)
+    first.socket.recv(1, socket.MSG_PEEK)
+    monkeypatch.setattr(Watchdog, "problem", "its disk is full")
+    assert not leader.reason_to_hand_over()
+    assert node.is_leading
+    assert node.failure() == node.status()["problem"] == "its disk is full"
+    acknowledge(node, first)
+    until(lambda: node.leader is None)
+    assert leader.ended == "its disk is full"

@@ -11,13 +11,14 @@ import pytest
 import kafkalite
 from kafkalite.config import resolved
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.log import log
 from kafkalite.metrics import StoreCollector
 from kafkalite.server import broker_metrics
 from kafkalite.server import probe as probe_module
 from kafkalite.server.monitoring import BrokerState, Counters
 from kafkalite.server.monitoring_port import MonitoringPort
 from kafkalite.server.probe import Probe
-from kafkalite.system import clock
+from kafkalite.system import clock, health
 from tests.default.storage.test_flush import BadDisk
 from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape
@@ -145,3 +146,17 @@ def test_quantiles_are_those_of_the_recent_requests(
         for quantile, value_ms in found.items():
             assert 1 <= value_ms / 1000 / durations[math.ceil(quantile * 2000) - 1] <= 1.091
     assert all(map(math.isnan, quantiles(120).values()))
+
+
+def test_a_service_that_has_died_fails_both_probes(port: int, caplog: pytest.LogCaptureFixture) -> None:
+    """Its thread ends with an exception, or says that it stops for good."""
+    for name, work in [("sql-payroll", lambda: 1 / 0), ("backup", lambda: log().critical("stopped"))]:
+        with health.watching():
+            assert get(port, "/healthz") == OK
+            thread = threading.Thread(target=work, name=f"kafkalite-{name}")
+            thread.start()
+            thread.join()
+            status, reason = get(port, "/healthz")
+            assert (status, reason) == get(port, "/readyz")
+            assert (status, f"has died ({name.removesuffix('-payroll')})" in reason) == (503, True)
+    assert "ZeroDivisionError" in caplog.text

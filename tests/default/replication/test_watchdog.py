@@ -1,0 +1,65 @@
+"""A replica notices that its disk hangs, is full or fails, and that it works again."""
+
+import contextlib
+import errno
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kafkalite.api.store import engine_of
+from kafkalite.replication import watchdog as watchdog_module
+from kafkalite.replication.watchdog import STALL_SECONDS, Watchdog
+from kafkalite.system import disk
+from tests.conftest import OpenStore
+from tests.kit.manual_clock import ManualClock, until
+
+
+@pytest.fixture
+def watchdog(tmp_path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watchdog]:
+    monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
+    with contextlib.closing(Watchdog(engine_of(open_store(tmp_path / "store")))) as running:
+        yield running
+
+
+def test_a_flush_that_hangs(watchdog: Watchdog, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    hangs, continues = threading.Event(), threading.Event()
+
+    def hang(step: str) -> None:
+        if step == "flush":
+            hangs.set()
+            continues.wait(60)
+
+    monkeypatch.setattr(disk, "on_step", hang)
+    assert hangs.wait(60)
+    manual_clock.jump(STALL_SECONDS * 0.6)
+    assert (watchdog.problem, watchdog.could_lead) == ("", False)
+    manual_clock.jump(STALL_SECONDS * 0.6)
+    assert "hang" in watchdog.problem
+    watchdog.record_progress()  # as while a commit holds the locks, and waits for a follower
+    assert not watchdog.problem
+    manual_clock.jump(2 * STALL_SECONDS)
+    continues.set()
+    until(lambda: watchdog.could_lead and not watchdog.problem)
+
+
+@pytest.mark.parametrize(("code", "problem"), [(errno.ENOSPC, "is full"), (errno.EIO, "writes fail")])
+def test_a_segment_that_cannot_be_prepared(
+    tmp_path: Path, open_store: OpenStore, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, code: int,
+    problem: str,
+) -> None:  # fmt: skip
+    def fail(step: str) -> None:
+        if step == "zeros":
+            raise OSError(code, "injected")
+
+    engine = engine_of(open_store(tmp_path / "store"))
+    monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(disk, "on_step", fail)
+    with contextlib.closing(Watchdog(engine)) as watchdog:
+        until(lambda: not watchdog.could_lead)
+        manual_clock.jump(2 * STALL_SECONDS)
+        watchdog.record_progress()  # the current segment still has room
+        assert problem in watchdog.problem
+        monkeypatch.setattr(disk, "on_step", None)
+        until(lambda: watchdog.could_lead and not watchdog.problem)
