@@ -261,13 +261,14 @@ class Leader:
     def _compare(self, etcd: Etcd) -> None:
         """Periodically check for a newer leader or a replaced host, and record the published position in etcd.
 
-        A replica that was rolled back to an earlier state must not become the leader.
+        A replica that was rolled back to an earlier state must not become the leader. A waiting `prove` hurries this.
         """
         with self.changed:
             now, published, began = clock.monotonic(), self.rules.published, self.rules.round
             is_awaited = began and not self.rules.is_proved(began)
         noted_at, position = self._floor
-        if is_awaited or now - noted_at > FLOOR_SECONDS:
+        is_due = now - noted_at > FLOOR_SECONDS
+        if is_awaited or is_due:
             (found,) = etcd.get(RECORD)
             if found.value and found.value["term"] == self.record.term:
                 with self.changed:
@@ -277,10 +278,10 @@ class Leader:
                 self.stop(f"etcd names another leader: {found.value['leader']}")
             elif found.value and found.value.get("moved", {}) != self.record.moved:
                 self._adopt(found, is_written=False)
-            elif self.is_open and position != published.position:
+            elif is_due and self.is_open and position != published.position:
                 etcd.put(FLOOR, list(published))
                 position = published.position
-            self._floor = now, position
+            self._floor = now if is_due else noted_at, position
 
 
 class _Retention:
@@ -341,7 +342,7 @@ class _Peer:
         self._reported = ""
         """The last logged reason why this host cannot follow."""
         self._told = self._round = 0
-        self.thread = threading.Thread(target=self._run, name=f"kafkalite-to-{member.name}", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
 
     @property
     def _is_wanted(self) -> bool:
