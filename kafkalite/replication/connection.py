@@ -9,9 +9,9 @@
     NEW        leader    "your disk lost what it had acknowledged: rejoin as a new replica"
     COPY       leader    "your store must be replaced"; if the follower has closed it, a tar archive follows
     DATA       leader    commits from a position on; the reply is ACK, once they are on disk
-    PING       leader    nothing new; the reply is ACK
+    PING       leader    nothing new; a position is the size of a segment to make room for. The reply is ACK
     BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as a heartbeat
-    ACK        follower  where its journal ends; the body is `STALLED` if its disk hangs or is full
+    ACK        follower  where its journal ends; its body is `FULL` if it has no such room, or `STALLED`
     STATUS     anyone    requests a host's status; the reply is STATUS
     FORWARD    follower  who sent a client's request; DATA follows with the request, and the reply is DATA
 
@@ -34,8 +34,8 @@ from kafkalite.system.network import starting_tls
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
 BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
-STALLED: Final = b"stalled"
-"""Earlier releases ignore the body of ACK, and send none."""
+FULL, STALLED = b"full", b"stalled"
+"""`STALLED` says that its disk hangs or is full. Earlier releases ignore these and the position of PING."""
 
 HEAD: Final = Struct(">4scQQQI")
 MAGIC: Final = b"klrp"

@@ -11,7 +11,7 @@ import contextlib
 import math
 import ssl
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from kafkalite.errors import (
     NotLeaderError,
     OutcomeUnknownError,
     StoreBusyError,
+    StoreFullError,
 )
 from kafkalite.log import log
 from kafkalite.replication import copying
@@ -32,11 +33,11 @@ from kafkalite.replication.connection import (
     BUSY,
     COPY,
     DATA,
+    FULL,
     HELLO,
     NEW,
     PING,
     REFUSED,
-    STALLED,
     START,
     Connection,
     Message,
@@ -101,6 +102,8 @@ class Leader:
         self._begun = self.reached = clock.monotonic()
         """When a follower last answered."""
         self._floor = (0.0, 0)
+        self.room = 0
+        """During `reserve`, the size that the followers are asked for."""
         self.poll = poll
         """Wakes the node's polling thread."""
         self.changed = threading.Condition()
@@ -129,6 +132,23 @@ class Leader:
                 f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
                 f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
             )
+
+    def reserve(self, sizes: Sequence[int]) -> int:
+        """See `Leadership`. A commit that no follower can store would keep every later epoch from opening."""
+        with self.changed:
+            followers = [peer for peer in self.peers if peer.copy in self.record.in_sync and peer.is_live]
+            for size in sizes:
+                self.room, self.rules.round = size, (began := self.rules.round + 1)
+                self.changed.notify_all()
+
+                def answers(began: int = began) -> list[bool]:
+                    return [peer.state != FULL for peer in followers if peer.round >= began]
+
+                self.changed.wait_for(lambda: self.ended or any(answers()) or len(answers()) == len(followers), LATE)
+                self.room = 0
+                if any(answers()) or not answers():  # `confirm` deals with followers that are silent
+                    return size
+        raise StoreFullError("the disks of the followers are full: free space or delete records, then try again")
 
     def confirm(self, end: int, chain: int) -> None:
         """See `Leadership`."""
@@ -214,7 +234,7 @@ class Leader:
         in_sync = self.in_sync_now()
         if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
             return f"its journal is damaged: {self.scrubber.damage}"
-        able = {peer.copy for peer in self.peers if peer.is_live and peer.can_write and not self._is_late(peer.copy)}
+        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and not self._is_late(peer.copy)}
         return self._watchdog.problem if len(able) >= MIN_IN_SYNC and able.intersection(in_sync) else ""
 
     def open_if_confirmed(self) -> bool:
@@ -334,14 +354,15 @@ class _Peer:
         self.is_online = False
         """Whether the host responds, even if it cannot follow yet."""
         self.is_damaged = False
-        self.can_write = False
+        self.state = b""
+        """The body of its last ACK; empty if it can write."""
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
         self._copy_pause = 1.0
         self._reported = ""
         """The last logged reason why this host cannot follow."""
-        self._told = self._round = 0
+        self._told = self.round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
 
     @property
@@ -501,9 +522,9 @@ class _Peer:
         with leader.changed:
             pause = ANNOUNCE if self._told < rules.published.position else IDLE
             leader.changed.wait_for(
-                lambda: leader.ended or self.acknowledged < rules.end.position or self._round < rules.round, pause
+                lambda: leader.ended or self.acknowledged < rules.end.position or self.round < rules.round, pause
             )
-            end, published, began = rules.end.position, rules.published.position, rules.round
+            end, published, began, room = rules.end.position, rules.published.position, rules.round, leader.room
         epoch, at = leader.record.epoch, self.acknowledged
         if at < end:
             start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)
@@ -512,7 +533,7 @@ class _Peer:
             leader.stop(reason)
             return
         else:
-            connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published))
+            connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published, room))
         self._told = published
         self._take(connection.receive(), at)
         with leader.changed:
@@ -526,14 +547,14 @@ class _Peer:
             leader.poll()
 
     def _record_answer(self, position: int, began: int) -> None:
-        self.acknowledged, self._round = position, began
+        self.acknowledged, self.round = position, began
         if self._is_wanted:
             self._leader.rules.followers[self] = Progress(self.copy, position, began)
 
     def _take(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
-        self.can_write = answer.body != STALLED
+        self.state = answer.body
 
 
 def new_term() -> str:

@@ -27,7 +27,8 @@ Time decides when something is tried, never what is allowed. The rules:
    if two others remain. A leader adds no replica from an address that the record lacks, and the old host stops.
 10. Read. A leader answers a lookup only after all replicas that it waits for, or etcd, have answered a message that it
     sent after the lookup arrived.
-11. Hand over. A leader whose disk hangs or is full steps down if an in-sync replica and one more can write.
+11. Hand over. A leader whose disk hangs or is full steps down if an in-sync replica and one more can write. It
+    begins no segment that none of its followers has room for.
 
 Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
@@ -45,7 +46,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
-from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
+from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, StoreFullError
 from kafkalite.log import log
 from kafkalite.replication.connection import (
     ACK,
@@ -54,8 +55,10 @@ from kafkalite.replication.connection import (
     COPY,
     DATA,
     FORWARD,
+    FULL,
     HELLO,
     NEW,
+    PING,
     REFUSED,
     STALLED,
     START,
@@ -311,9 +314,19 @@ class Node:
                     self._follower.cut(message.position)
                 elif message.kind == DATA and not self._append(message):
                     return
-                state = b"" if self.watchdog.could_lead else STALLED
+                state = self._disk_state(message)
                 connection.send(Message(ACK, epoch, position=self._follower.end.position, body=state))
                 self._follower.publish(message.published)
+
+    def _disk_state(self, message: Message) -> bytes:
+        """Return the body of an ACK, after making room for the next segment if the leader asks for that."""
+        if message.kind in (PING, BLOCKED) and message.position:
+            self._follower.publish(message.published)  # the index decides which segment is next
+            try:
+                self.engine.reserve(message.position)
+            except StoreFullError:
+                return FULL
+        return b"" if self.watchdog.could_lead else STALLED
 
     def _append(self, data: Message) -> bool:
         """Return False if the bytes fail verification. The damage may be the leader's, so this replica is kept."""
@@ -399,9 +412,7 @@ class Node:
         if record != self.record:
             record.check_address(self.members[self.name])
             self.record, self.members = record, record.located(self.members)
-            run = self.engine.run_directory
-            if run is not None:
-                write_leader(run, self.members[host_of(record.leader)].bootstrap)
+            self._write_leader(host_of(record.leader))
         if record.epoch != self._heard[0]:
             self._heard = record.epoch, clock.monotonic()
         silence = clock.monotonic() - self._heard[1]
@@ -489,10 +500,15 @@ class Node:
         log().warning(
             "%s leads epoch %d, with in-sync replicas %s", self.copy, leader.record.epoch, leader.record.in_sync
         )
-        run = self.engine.run_directory
-        if run is not None:
-            write_leader(run, self.members[self.name].bootstrap)
         self.changed.set()
+        self._write_leader(self.name)
+
+    def _write_leader(self, name: str) -> None:
+        if (run := self.engine.run_directory) is not None:
+            with contextlib.suppress(
+                KafkaliteError, OSError
+            ):  # it serves only error messages, and the disk may be full
+                write_leader(run, self.members[name].bootstrap)
 
     def _step_down(self, why: str) -> None:
         """Follow again. Under `_turn`."""

@@ -405,7 +405,7 @@ class Committer:
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
-                    self._roll(group, size, is_limited=not isinstance(operation, Relocation))
+                    self._roll(group, size, operation)
                 add(transaction, group, operation)
             except _Repartitioned:
                 self._ends.clear()
@@ -425,28 +425,31 @@ class Committer:
                 return 1
         return len(operations)
 
-    def _roll(self, group: _Group, needed: int, *, is_limited: bool) -> None:
+    def _roll(self, group: _Group, needed: int, operation: Operation) -> None:
         """Continue in the prepared segment; raises `NeedsSegment` if there is none, or it is too small.
 
-        With `is_limited`, `max_commit_bytes` applies. The cleaner's copies must fit even if it was lowered.
+        The cleaner's copies must fit even if `max_commit_bytes` was lowered.
         """
         most = self.settings["max_commit_bytes"]
-        if is_limited and needed > most:
+        if needed > most and not isinstance(operation, Relocation):
             raise RecordTooLargeError(
                 f"a commit of {needed} bytes exceeds the store's max_commit_bytes={most}: split it"
             )
         if group.spare_size < segment.HEADER_SIZE + needed:
             raise NeedsSegment(needed)
+        size = group.spare_size
+        if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
+            size = self.leadership.reserve([size, segment.next_size(0, needed, 0)] if operation.decide else [size])
         try:
             end, chain = frame.encode_end(group.durable, group.chain, group.tail)
             self._journal.write(group.tail, [end], len(end))
-            header = self._journal.next_header(group.spare_size, group.era, group.tail + frame.HEADER_SIZE, chain)
+            header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
         except OSError as error:
             raise _append_failed(error) from error
         group.start = group.position = header.start
         group.chain = header.checksum
-        group.segment_size, group.spare_size = group.spare_size, 0
+        group.segment_size, group.spare_size = size, 0
         group.rows.append(segment_row(header))
 
     def _apply_rules(

@@ -299,6 +299,10 @@ class Engine:
         """Refuse appends from now on: another process leads the replicated store, or none does."""
         self.committer.leadership = Follows(self.place.path, self._opened.run)
 
+    def reserve(self, size: int) -> None:
+        """Prepare the next segment with at least this size, for a leader. Raises `StoreFullError`."""
+        self._prepare(size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT), smallest=True)
+
     def check_disk(self, timeout: float) -> None:
         """Do what a commit needs, without appending: prepare the next segment, and flush. Raises as `commit_all`."""
         self._prepare(0, Deadline(timeout))
@@ -357,10 +361,12 @@ class Engine:
         wanted = segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE
         if positions.spare_size >= max(wanted, 1):
             return
-        settings = self.committer.settings
+        settings = self.settings() if self.replica[0] else self.committer.settings  # a follower makes no commits
         before = 0 if smallest else positions.segment_size
         size = segment.next_size(before, needed + FRAME_HEADER_SIZE, settings["segment_bytes"])
         number = segment.number_of(positions.tail) + 1
+        if self.replica[0]:
+            self._check_room(number, size)
         if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
         self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
@@ -368,6 +374,13 @@ class Engine:
         write.holding(deadline.timeout(), self.announce_spare, number, size)
         if self.schedule is not None:
             self.schedule.on_new_segment(self)
+
+    def _check_room(self, number: int, size: int) -> None:
+        """Raise `StoreFullError` before a replica fills its disk: an election and a deletion each need a segment."""
+        path = self.here().path
+        free = disk.free_bytes(path) + disk.path_size(path / segment.file_name(number))
+        if free < size + (3 * segment.FIRST_SIZE if size > segment.FIRST_SIZE else 0):
+            raise StoreFullError(f"{path} has no room for a segment of {size} bytes: free space, then try again")
 
     def announce_spare(self, number: int, size: int) -> bool:
         """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""

@@ -6,6 +6,7 @@ index ends exactly where the published journal ends. Anything after that in the 
 truncated. A store that is not replicated has no `Leadership`.
 """
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -22,6 +23,9 @@ class Leadership(Protocol):
 
     def check(self) -> None:
         """Raise `NotLeaderError` or `NotEnoughReplicasError` before anything is written."""
+
+    def reserve(self, sizes: Sequence[int]) -> int:
+        """Return the first of these sizes of the next segment that a follower has room for; raise `StoreFullError`."""
 
     def confirm(self, end: int, chain: int) -> None:
         """Return when all in-sync replicas have the journal up to `end` on disk; `chain` is its chain there.
@@ -48,6 +52,9 @@ class Follows:
             else "start this host with `kafkalite cluster run`, and append through the leader"
         )
         raise NotLeaderError(f"{self._place} is a replica, which is read-only for this process: {where}")
+
+    def reserve(self, sizes: Sequence[int]) -> int:
+        raise AssertionError(f"an append that needs a segment of {sizes} bytes was not refused")
 
     def confirm(self, end: int, chain: int) -> None:
         raise AssertionError(f"an append up to {end:#x} ({chain:#x}) was not refused")

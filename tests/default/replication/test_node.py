@@ -21,6 +21,7 @@ from kafkalite.replication.connection import (
     COPY,
     DATA,
     FORWARD,
+    FULL,
     HEAD,
     HELLO,
     MAGIC,
@@ -414,6 +415,26 @@ def test_without_its_followers_a_leader_asks_etcd(node: Node, etcd: Mock, monkey
     record.update(epoch=3, leader="b:1", term="another")
     with pytest.raises(NotLeaderError, match="another leader"):
         leader.prove()
+
+
+def test_a_segment_is_as_large_as_a_follower_has_room_for(node: Node, followers: list[Connection]) -> None:
+    leader = node.leader
+    assert leader is not None
+
+    def follow(follower: Connection, room: int) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                state = FULL if follower.receive().position > room else b""
+                follower.send(Message(ACK, 2, position=leader.rules.end.position, body=state))
+
+    with ThreadPoolExecutor() as pool:
+        pool.map(follow, followers, (10, 20))
+        try:
+            assert leader.reserve([30, 20, 10]) == 20
+            with pytest.raises(StoreFullError, match="followers"):
+                leader.reserve([30])
+        finally:
+            leader.stop("test")
 
 
 def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(

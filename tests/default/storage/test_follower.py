@@ -2,7 +2,7 @@
 
 import contextlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -42,6 +42,9 @@ class Leader:
 
     def check(self) -> None:
         pass
+
+    def reserve(self, sizes: Sequence[int]) -> int:
+        return sizes[0]
 
     def confirm(self, end: int, chain: int) -> None:
         self.engine.journal.flush(self.end.position, end)
