@@ -9,6 +9,7 @@ from typing import Final
 
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock
 
 CHECK_SECONDS: Final = 1.0
@@ -55,6 +56,7 @@ class Watchdog:
         self._thread.join()
 
     def _run(self) -> None:
+        is_cleaning = threading.Lock()
         while not self._closing.wait(CHECK_SECONDS):
             self._since = self._since or clock.monotonic()
             try:
@@ -63,6 +65,8 @@ class Watchdog:
                 pass
             except StoreFullError:
                 self._error = "its disk is full: free space, or delete records"
+                if is_cleaning.acquire(blocking=False):  # a follower would keep deleted records until its next cleaning
+                    cleaner_of(self._engine).start(then=is_cleaning.release)
             except (KafkaliteError, OSError):
                 self._error = "its writes fail: check the disk and the kernel log"
             else:
