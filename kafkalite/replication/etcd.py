@@ -142,9 +142,10 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
         if certificate:
             tls.load_cert_chain(certificate, key)
     except OSError as error:
+        ca, certificate, key = (one and one.partition("-----")[0] for one in (ca, certificate, key))  # never PEM text
         raise ConfigError(
-            f"ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY do not work: {error.strerror}. Set them to the paths of "
-            "existing PEM files"
+            f"ETCDCTL_CACERT={ca}, ETCDCTL_CERT={certificate} and ETCDCTL_KEY={key} do not work: {error.strerror}. Set "
+            "them to the paths of existing PEM files"
         ) from None
     name, _, password = given("ETCDCTL_USER", "").partition(":")
     return Etcd(urls, tls, (name, password or given("ETCDCTL_PASSWORD", "")) if name else None)

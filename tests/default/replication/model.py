@@ -292,7 +292,6 @@ class World:
             leader = self.hosts[number]
             current, copy = leader.sessions.get(other, (None, ""))
             if leader.role == "leader" and current == session:
-                began = leader.rules.round if self.broken == "an earlier answer proves a read" else began
                 leader.rules.followers[other] = max(leader.rules.followers[other], Progress(copy, end, began))
 
     def append(self, host: Host, _: Host) -> None:
@@ -317,7 +316,7 @@ class World:
             return
         rules = host.rules
         for began, published in host.reads:
-            if rules.is_proved(began) and not self.is_forced:
+            if rules.is_proved(0 if self.broken == "reads without a proof" else began) and not self.is_forced:
                 assert host.published >= published, "a stale read"
         host.reads = [one for one in host.reads[-3:] if not rules.is_proved(one[0])]
         rules.round += 1

@@ -14,7 +14,7 @@ from tests.default.replication.test_model import harm
         "adds before it waits",
         "adds without what it found",
         "an older copy keeps its name",
-        "an earlier answer proves a read",
+        "reads without a proof",
         pytest.param("hosts go on with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
         "recovers without two hosts",
         "recovers the longest journal",
