@@ -26,6 +26,7 @@ from rich.text import Text
 
 from kafkalite import KafkaliteError, __version__
 from kafkalite.cli.command import StoreCommand, looks_like_store
+from kafkalite.config import without_login
 from kafkalite.system import log_lines, streams
 
 FAILED = 1
@@ -71,7 +72,7 @@ class LazyGroup(click.RichGroup):
             hint = f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(names)}"
             if looks_like_store(name):
                 hint = f"the command comes before the store; {hint}"
-            ctx.fail(f"There is no command {name!r}; {hint}")
+            ctx.fail(f"There is no command {without_login(name)!r}; {hint}")
         return super().resolve_command(ctx, args)
 
 

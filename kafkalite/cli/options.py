@@ -129,7 +129,7 @@ def settings_option(command: F) -> F:
 
 
 def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) -> dict[str, str] | None:
-    """Parse a file of NAME=VALUE or NAME: VALUE lines, as Kafka's tools do. `#` starts a comment line."""
+    """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
     with file:
@@ -137,7 +137,7 @@ def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) ->
     found = {}
     for number, line in enumerate(lines, start=1):
         if line and not line.startswith("#"):
-            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*[=:]\s*(.*)", line)):
+            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)):
                 raise click.BadParameter(f"line {number} is not NAME=VALUE")  # not shown: it may be a password
             found[pair[1]] = pair[2]
     return found

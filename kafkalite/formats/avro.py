@@ -15,11 +15,9 @@ from fastavro import parse_schema
 from fastavro.read import LOGICAL_READERS
 
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, Allowance, OutOfRange
+from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, MAX_NAME_CHARACTERS, Allowance, OutOfRange
 
 MAX_VARINT_BYTES: Final = 10
-MAX_NAME_CHARACTERS: Final = 1 << 23
-"""The namespaces of all types in a schema together. A parser copies a namespace into each name that it applies to."""
 
 _TRUNCATED: Final = "it ends in the middle of a value"
 

@@ -18,8 +18,10 @@ MAX_VALUES_PER_BYTE: Final = 16
 MAX_LARGE_VALUES: Final = 1 << 18
 MAX_LARGE_VALUES_PER_BYTE: Final = 2
 """A second limit of the same form, which is the lower one for large data."""
+MAX_NAME_CHARACTERS: Final = 1 << 22
+"""The namespaces of all types in a schema together. A parser copies a namespace into each name that it applies to."""
 CHARACTERS_PER_VALUE: Final = 64
-"""Names and defaults come from the schema, so the data can repeat them at no cost. This many count as one value."""
+"""Names come from the schema, so the data can repeat them at no cost. This many count as one value."""
 
 
 class Allowance:

@@ -34,7 +34,7 @@ from kafkalite.local.groups.classic_log import assigned, last_record, refuse_oth
 from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.local.transactions.state_machine import Claim, Whole
-from kafkalite.local.transactions.transaction_log import step
+from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.storage import delayed, internal
@@ -72,8 +72,7 @@ class PendingCommit:
     def __init__(self, engine: Engine, data: CommitData, principal: str) -> None:
         self._engine = engine
         self.data = data
-        digest = blake2b(f"{data.producer_id} {principal}".encode(), digest_size=8).digest()
-        self.receipt_id = FIRST_RECEIPT_ID | int.from_bytes(digest) >> 4
+        self.receipt_id = FIRST_RECEIPT_ID | _digest(data.producer_id, principal)
         self.targets: Sequence[Target] = ()
         self.appends: Sequence[Append] = ()
         self.expectations: Sequence[Expectation] = ()
@@ -122,11 +121,13 @@ class PendingCommit:
         appends = [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
         if (claim := self.data.claim) is not None:
             name, now_ms = claim.transactional_id, clock.now_ms()
-            is_new = claim.producer_id < 0
+            is_new, producer_id = claim.producer_id < 0, claim.producer_id
+            if read(snapshot, name).producer_id != producer_id:  # a forgotten id adopts it: it must not be another's
+                producer_id = _digest(producer_id, name)
             event = (
                 Claim(new_producer_id(), TIMEOUT_MS, now_ms)
                 if is_new
-                else Whole(claim.producer_id, claim.producer_epoch, now_ms)
+                else Whole(producer_id, claim.producer_epoch, now_ms)
             )
             state, changes = step(self._engine, snapshot, name, event)
             self.claim = TransactionalClaim(
@@ -186,6 +187,11 @@ class PendingCommit:
         else:
             self._is_absent = True
         return False
+
+
+def _digest(producer_id: int, owner: str) -> int:
+    """Return 60 bits that stand for a producer id that a client has chosen, and that no other owner can choose."""
+    return int.from_bytes(blake2b(f"{producer_id} {owner}".encode(), digest_size=8).digest()) >> 4
 
 
 def _classic_owners(engine: Engine, snapshot: Snapshot, group_id: str) -> GroupMetadata | None:

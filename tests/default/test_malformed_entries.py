@@ -15,6 +15,7 @@ from tests.conftest import OpenStore
 JUNK = [b"", b"\xff", b"[]", b"{}", b"1e999", b"[" * 100_000, b'{"runs": [], "last": null, "source": 1, "next": 1e999}']
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_queries(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
     store = open_store(":memory:")

@@ -10,10 +10,21 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
+from kafkalite.formats.decoded import MAX_NAME_CHARACTERS
 from kafkalite.formats.protobuf.compiler import FILE_NAME, compile_text
 from kafkalite.formats.protobuf.known_imports import known_imports
 
-MAX_NAME_CHARACTERS: Final = 1024
+_MEMBERS: Final = (
+    "message_type",
+    "nested_type",
+    "enum_type",
+    "value",
+    "field",
+    "extension",
+    "oneof_decl",
+    "service",
+    "method",
+)
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]+={0,2}")
 """No schema's text matches this: every statement has a space or punctuation."""
 
@@ -77,14 +88,13 @@ def load(schema: str, references: tuple[Source, ...]) -> Loaded:
 
 def _check_names(file: Any) -> None:
     """Refuse long names of scopes, which the pool copies into the full name of everything that they contain."""
-    scopes = [(one, len(file.package)) for one in (*file.message_type, *file.service)]
-    longest = len(file.package)
-    for scope, outer in scopes:  # the list grows
-        length = outer + 1 + len(scope.name)
-        longest = max(longest, length)
-        scopes += [(one, length) for one in getattr(scope, "nested_type", ())]
-    if longest > MAX_NAME_CHARACTERS:
-        raise ValueError(f"it has a full name of {longest} characters: use at most {MAX_NAME_CHARACTERS}")
+    total, parts = 0, [(file, len(file.package))]
+    for part, length in parts:  # the list grows
+        total += length
+        inner = length if part is file else length + len(part.name)
+        parts += [(one, inner) for name in _MEMBERS for one in getattr(part, name, ())]
+    if total > MAX_NAME_CHARACTERS:
+        raise ValueError(f"the full names of its members have more than {MAX_NAME_CHARACTERS} characters: shorten them")
 
 
 def _parse(schema: str, files: Mapping[str, Any]) -> Any:

@@ -29,8 +29,8 @@ MAX_PATH_LENGTH: Final = 100
 MAX_VARINT_BYTES: Final = 5
 SPARSE_BYTES: Final = 1 << 14
 """Smaller data has the `Allowance` of this size: absent fields take no bytes, and most fields are often absent."""
-MAX_PARSED_FIELDS: Final = 1 << 28
-"""The size of data times the fields of its widest message. The parser allocates all fields even for an empty one."""
+MAX_PARSED_FIELDS: Final = 1 << 24
+"""The fields of all nested messages, estimated before parsing: the parser allocates them even for an empty one."""
 
 _Convert = Callable[[Any, Allowance], Any]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -77,11 +77,13 @@ def message_at(schema: Any, path: tuple[int, ...]) -> Any:
 def reader(descriptor: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes messages of a type, including the indexes before them."""
     parse = message_factory.GetMessageClass(descriptor).FromString
-    converters, widest = _Converters(), _widest(descriptor)
+    converters, widths = _Converters(), _widths(descriptor)
+    widest = max(widths.values(), default=0)
 
     def read(data: bytes) -> Any:
-        if len(data) * widest > MAX_PARSED_FIELDS:
-            raise DeserializationError(f"it has {len(data)} bytes, too many for messages with {widest} fields")
+        may_be_large = len(data) * widest > MAX_PARSED_FIELDS
+        if may_be_large and sum(data.count(byte) * width for byte, width in widths.items()) > MAX_PARSED_FIELDS:
+            raise DeserializationError(f"its nested messages may have more than {MAX_PARSED_FIELDS} fields in total")
         message = parse(data[read_path(data)[1] :])
         if not message.IsInitialized():
             raise DeserializationError(f"it lacks the required fields {message.FindInitializationErrors()}")
@@ -90,14 +92,19 @@ def reader(descriptor: Any) -> Callable[[bytes], Any]:
     return read
 
 
-def _widest(descriptor: Any) -> int:
-    """Return the most fields of any type that a message of this type can contain."""
-    types, seen = [descriptor], {None, descriptor}
+def _widths(descriptor: Any) -> Mapping[int, int]:
+    """Return the bytes that may begin a nested message, each with the most fields that such a message has."""
+    widths: dict[int, int] = {}
+    types, seen = [descriptor], {descriptor}
     for each in types:  # the list grows
-        new = {field.message_type for field in each.fields} - seen
-        seen |= new
-        types += new
-    return max(len(each.fields) for each in types)
+        for field in (one for one in each.fields if one.message_type is not None):
+            tag = (field.number << 3 | (3 if field.type == field.TYPE_GROUP else 2)) & 0x7F
+            for byte in (tag, tag | 0x80):  # any varint may be padded
+                widths[byte] = max(widths.get(byte, 0), len(field.message_type.fields))
+            if field.message_type not in seen:
+                seen.add(field.message_type)
+                types.append(field.message_type)
+    return widths
 
 
 class _Converters:

@@ -151,6 +151,8 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
         check_transactional_id(data.claim.transactional_id)
         if data.claim.producer_id < 0 and (data.batches or data.groups):
             raise InvalidRequestError("a commit that claims a transactional id cannot have batches or offsets")
+        if data.claim.producer_epoch < 0 <= data.claim.producer_id:
+            raise InvalidRequestError("the epoch of a claim must not be negative")
     if min(data.producer_id, data.producer_epoch, data.attempt) < 0:
         raise InvalidRequestError("a commit's producer id, epoch and attempt must not be negative")
     for topic, log_id in {(topic, one.log_id) for topic, one in zip(topics, data.batches, strict=True)}:

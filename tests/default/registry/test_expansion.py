@@ -52,11 +52,11 @@ def loaded(names: list[str], package: str = "p") -> Any:
 
 
 def test_a_protobuf_schema_and_value_have_limits() -> None:
-    with pytest.raises(ValueError, match="has a full name of"):
-        loaded([], LONG)
+    with pytest.raises(ValueError, match="shorten them"):
+        loaded([f"f{number}" for number in range(100)], LONG)
     read = values.reader(loaded([LONG]))
     assert len(read(b"\0" + b"\n\0" * 10)["items"]) == 10
     with pytest.raises(DeserializationError, match="values, the limit for its size"):
         read(b"\0" + b"\n\0" * 1000)
-    with pytest.raises(DeserializationError, match="too many for messages with 1001 fields"):
+    with pytest.raises(DeserializationError, match="its nested messages may have more than"):
         values.reader(loaded([f"f{number}" for number in range(1000)]))(b"\0" + b"\n\0" * 500_000)

@@ -19,12 +19,14 @@ from kafkalite.formats.schemas.apis.commit import (
     CommitOffset,
     CommitRequest,
     Status,
+    TransactionalClaim,
 )
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
 )
 from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.server.commits import PendingCommit
 from kafkalite.storage.quotas import CLIENT_ID, PRODUCER, alter_quotas
 from tests.default.server.kit import fetch, produce, sent
@@ -84,6 +86,16 @@ def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, cl
     commit(client, batch(store, [b"forged"], "own", due=True), producer_id=seen, epoch=2)
     commit(client, batch(store, [b"job"], due=True), epoch=2)
     assert ([one.group_id for one in store.groups()], store.topic("t").scheduled_count()) == (["billing", "own"], 1)
+
+
+def test_a_forgotten_transactional_id_does_not_adopt_a_chosen_producer_id(
+    store: kafkalite.Store, client: WireClient
+) -> None:
+    for epoch, (claimed_epoch, status) in enumerate([(5, Status.STORED), (5, Status.STORED), (4, Status.REFUSED)]):
+        claim = TransactionalClaim(transactional_id="own", producer_id=77, producer_epoch=claimed_epoch)
+        assert commit(client, batch(store, [b"x"]), epoch=epoch, claim=claim).results[0].status == status
+    (state,) = engine_of(store).read(lambda snapshot: list(transactional_ids(snapshot)))
+    assert state.producer_id != 77
 
 
 def test_users_with_the_same_producer_id_have_separate_receipts(store: kafkalite.Store) -> None:
