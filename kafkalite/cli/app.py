@@ -97,7 +97,7 @@ class RootCommand(LazyGroup):
             show_error(CommandFailedError(f"{error}: choose another port") if is_taken else error)
             ctx.exit(FAILED)
         except click.ClickException as error:
-            error.message = log_lines.redacted(error.message)
+            error.message = log_lines.redacted(error.message)  # type: ignore[misc]  # click prints it
             if not log_lines.write_json(logging.ERROR, error.format_message()):
                 raise
             ctx.exit(error.exit_code)
