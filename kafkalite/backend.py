@@ -155,7 +155,10 @@ class Writer(Protocol):
         """
 
     def claim(self, timeout: float) -> None:
-        """Claim the writer's transactional id, which fences earlier claimants. Later calls do nothing."""
+        """Claim the writer's transactional id, and wait until the commits of earlier claimants are visible or fenced.
+
+        Later calls do nothing.
+        """
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
         """Raise what a commit of these offsets would raise now, as far as the backend can tell."""
@@ -166,6 +169,12 @@ class Writer(Protocol):
         `OutcomeUnknownError`, raised or as the `__cause__` of an interrupt, means that it may or may not be stored.
         After another interrupt, `commit.is_done` without `commit.error` means that it is stored. Any other error means
         that nothing was stored; after a `StoreBusyError` that left `commit` untouched, the caller may try again.
+        """
+
+    def settle(self, timeout: float | None) -> None:
+        """Wait until each commit of this backend with an unknown outcome is visible, or can no longer be stored.
+
+        A commit is always ordered after those, so only reads that depend on their outcome need this call first.
         """
 
     def close(self) -> None:
@@ -261,6 +270,10 @@ class Member(Protocol[P]):
     def paused(self) -> set[P]:
         """The partitions that `ready` skips. The API changes this set."""
 
+    @property
+    def sought(self) -> Mapping[P, int]:
+        """The targets of seeks, and the starts of partitions without an offset, until an offset is committed there."""
+
     def leave(self, *, is_final: bool) -> None:
         """Leave the group. Unless that is final, a static member's partitions wait for it."""
 
@@ -309,8 +322,8 @@ class Member(Protocol[P]):
     def hold(self, is_held: bool) -> None:
         """Keep the partitions while a transaction is open, as far as the group's protocol allows; or stop doing so."""
 
-    def rewind(self) -> None:
-        """Return to the committed offsets, or to where a later `seek` went."""
+    def rewind(self, timeout: float) -> None:
+        """Return to the committed offsets, or to those in `sought`. After an error, it may be called again."""
 
     def committed(self, partition: P) -> int | None:
         """Return the group's committed offset."""

@@ -362,7 +362,7 @@ class OutcomeUnknownError(KafkaliteError):
 
     retriable = True
     code = 7
-    fix = "Read the topic before you append again. A producer retries automatically, without duplicates."
+    fix = "Call store.flush(), and read the topic before you append again. A producer retries without duplicates."
 
 
 class KafkaTimeoutError(KafkaliteError, TimeoutError):

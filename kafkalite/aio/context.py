@@ -47,6 +47,7 @@ class Context:
 
     def use(self) -> None:
         """Raise `ClosedError` unless the store is open."""
+        lifecycle.notice_fork()
         if self.is_closed:
             raise ClosedError(f"the store {self.backend.location} is closed: open it again with aio.connect()")
 

@@ -10,6 +10,9 @@ again only if the member leaves the group first.
 
 Records are delivered in runs (`in_flight`). The backend's `Member` stores the confirmed positions and commits them.
 When the group changes, it interrupts the run, and applies the change before the next one.
+
+After a transaction that failed, or a commit whose outcome is unknown, the positions in memory mean nothing. The member
+then delivers nothing, commits nothing and applies no change of the group, until `_rewind` has succeeded.
 """
 
 import contextlib
@@ -38,8 +41,12 @@ from kafkalite.errors import (
     DeserializationError,
     FencedMemberError,
     ForkedError,
+    KafkaTimeoutError,
+    NotEnoughReplicasError,
     OffsetOutOfRangeError,
+    OutcomeUnknownError,
     RecordTooLargeError,
+    StoreBusyError,
     TransactionStateError,
     noted_on,
 )
@@ -51,7 +58,7 @@ from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.dead_letter import dead_letter as dead_letter_append
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.offsets import check_offsets, check_partition
-from kafkalite.system import lifecycle
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
@@ -66,6 +73,10 @@ POLL: Final = "poll"
 """The requester of every `poll`, so that each call confirms the records of the previous one."""
 ANY_REQUESTER: Final = "anybody"
 """The requester after an error was raised: any later request confirms the record, even from a new loop."""
+REWIND_SECONDS: Final = 1.0
+"""The timeout of the first attempt to rewind. It doubles with each further one."""
+REWIND_BACKOFF_SECONDS: Final = 0.1
+_UNAVAILABLE: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
 _ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
 
@@ -121,6 +132,9 @@ class ConsumerGroup(Generic[K, V]):
         self._stops = False
         self._held: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
+        self._in_doubt: Mapping[Any, int] | None = None
+        """While the member has to rewind: the offsets that its last commit may have stored."""
+        self._rewind_seconds = REWIND_SECONDS
         self._thread = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
 
@@ -155,7 +169,7 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self, needs_member=False):
             if self._member is not None:
                 return
-            self._stops = False
+            self._stops, self._in_doubt = False, None
             check_topics(self._backend, self._subscription, self.settings["dead_letter"])
             wanted = self.group_id, self._subscription, self.settings, _Listener(self), self._wait, self._is_worker
             self._member = member = self._backend.member(MemberConfig(*wanted))
@@ -181,7 +195,8 @@ class ConsumerGroup(Generic[K, V]):
             self._cut()
             self._settle(confirms=False)
             try:
-                member.commit_confirmed()
+                if self._in_doubt is None:
+                    member.commit_confirmed()
                 if self._on_revoked is not None and member.positions:
                     self._on_revoked(self, self.assignment)
             finally:
@@ -331,6 +346,8 @@ class ConsumerGroup(Generic[K, V]):
         requester = self._requester
         while True:
             member = self._entered()
+            if self._in_doubt is not None and not self._wait_for_rewind(deadline):
+                return None
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
                 self._settle(confirms=self._requester in (POLL, ANY_REQUESTER))
@@ -403,7 +420,12 @@ class ConsumerGroup(Generic[K, V]):
             ]
         )
         commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
-        self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
+        try:
+            self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
+        except BaseException as error:
+            if any(isinstance(one, OutcomeUnknownError) for one in (error, error.__cause__)):
+                self._begin_rewind(commit.member_offsets.offsets)
+            raise
         member.record_commit(commit.member_offsets.offsets)
 
     def _settle(self, *, confirms: bool) -> None:
@@ -450,6 +472,7 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self):
             member = self._entered()
             self._refuse_transaction("commit()")
+            self._rewind(DEFAULT_TIMEOUT)
             if offsets is not None:
                 wanted, texts = check_offsets(offsets, metadata)
                 by_key = {self._key_of(one): offset for one, offset in wanted.items()}
@@ -488,6 +511,7 @@ class ConsumerGroup(Generic[K, V]):
             The offset of the next record in each assigned partition. An in-flight record still counts as the next one.
         """
         with _Call(self):
+            self._rewind(DEFAULT_TIMEOUT)
             found = dict(self._entered().positions)
             if self._in_flight is not None:
                 found[self._in_flight.partition] = self._in_flight.position(confirms=False)
@@ -518,6 +542,7 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self):
             member = self._entered()
             self._refuse_transaction("seek()")
+            self._rewind(DEFAULT_TIMEOUT)
             key = self._key_of(partition)
             first, end = member.bounds(key)
             wanted: Any = {"earliest": first, "latest": end}.get(offset, offset) if isinstance(offset, str) else offset
@@ -609,8 +634,8 @@ class ConsumerGroup(Generic[K, V]):
             member = self._entered()
             if self._held is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
-            if not member.uncommitted(self._delivered(member)):  # otherwise this could release an in-flight record
-                member.sync()
+            if self._in_doubt is None and not member.uncommitted(self._delivered(member)):
+                member.sync()  # otherwise this could release an in-flight record
             self._held = member
             member.hold(True)
 
@@ -624,11 +649,15 @@ class ConsumerGroup(Generic[K, V]):
                     "were delivered, and other members get those records: iterate again, and begin the transaction "
                     "before you take records"
                 )
-            offsets = member.uncommitted(self._delivered(member))
+            offsets = member.uncommitted(self._delivered(member)) if self._in_doubt is None else {}
+            # A replay that ends at the committed offset would leave no trace from which `_rewind` learns its outcome.
+            replays = {key: at for key, at in member.sought.items() if key in offsets and at != offsets[key]}
+            if replays := {key: at for key, at in replays.items() if member.committed(key) == offsets[key]}:
+                member.commit(replays, {}, is_explicit=True)
             return MemberOffsets(member, offsets) if offsets else None
 
-    def _end_transaction(self, committed: Mapping[Any, int] | None) -> None:
-        """Record the offsets that the transaction committed. With None it failed: deliver its records again."""
+    def _end_transaction(self, offsets: Mapping[Any, int], *, is_committed: bool) -> None:
+        """Record the offsets that the transaction has committed; or else rewind, given those that it may have."""
         member, self._held = self._held, None
         if member is None:
             return
@@ -636,16 +665,59 @@ class ConsumerGroup(Generic[K, V]):
         member.has_forfeited = False
         if member is not self._member or not self._backend.is_open:
             return
-        if committed is not None:
+        if is_committed:
             with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):  # the commit has succeeded
-                member.record_commit(committed)
+                member.record_commit(offsets)
                 if self._in_flight is not None:
                     self._in_flight.commit()
             return
-        with _Call(self):
-            self._cut()
-            self._in_flight = None
-            member.rewind()
+        if self._in_doubt is None:
+            self._begin_rewind(offsets)
+            if not offsets:
+                with contextlib.suppress(*_UNAVAILABLE), _Call(self):
+                    self._rewind(REWIND_SECONDS)
+
+    def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
+        self._in_doubt, self._rewind_seconds = in_doubt, REWIND_SECONDS
+        self._cut()
+        self._in_flight = self._taking = None
+
+    def _rewind(self, timeout: float) -> None:
+        """Return to the offsets that the store has, if that is due. Raises `KafkaTimeoutError`."""
+        member, offsets = self._entered(), self._in_doubt
+        if offsets is None:
+            return
+        try:
+            if offsets:
+                self._store._handle.writer.settle(timeout)
+                sought = offsets.keys() & member.sought.keys()
+                member.record_commit({key: offsets[key] for key in sought if member.committed(key) == offsets[key]})
+            member.rewind(timeout)
+        except _UNAVAILABLE as error:
+            raise KafkaTimeoutError(
+                f"group {self.group_id!r} cannot tell where to continue after its last transaction ({error}): try again"
+            ) from error
+        self._in_doubt = None
+
+    def _wait_for_rewind(self, deadline: Deadline) -> bool:
+        """Try to rewind until that succeeds. Return False at the deadline, or after `stop`."""
+        while not self._stops:
+            lifecycle.before_waiting()
+            try:
+                self._rewind(min(self._rewind_seconds, deadline.left()))
+            except KafkaTimeoutError as error:
+                if self._rewind_seconds == REWIND_SECONDS:
+                    log().warning("%s", str(error))
+                self._rewind_seconds = min(2 * self._rewind_seconds, DEFAULT_TIMEOUT)
+            else:
+                return True
+            if deadline.passed():
+                break
+            clock.sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
+            if self._wait is not None:
+                self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
+        self._stops = False
+        return False
 
     # Workers
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, cached_property, partial
 from typing import Any, Final, NamedTuple
 
+from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.producer import Producer
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
@@ -159,6 +160,7 @@ def resend(
         raise ConfigError(f"where={where!r} is not valid: pass a function that takes a DeadLetter")
     letters = store.topic(topic, create=False)
     with store.producer() as producer:
+        producer._writer.settle(DEFAULT_TIMEOUT)  # an earlier call may have timed out
         return _Resender(store, producer, letters, where, to).run()
 
 

@@ -58,7 +58,7 @@ MAX_TARGETS: Final = 10_000
 UNEXPECTED_RETRY_SECONDS: Final = 1.0
 SHOWN_FAILURES: Final = 3
 
-_main = lifecycle.main
+_main, _same_process = lifecycle.main, lifecycle.same_process
 
 
 class Pace(NamedTuple):
@@ -257,7 +257,7 @@ class Producer:
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        if _main.call is not None:
+        if not _same_process[0] or _main.call is not None:
             lifecycle.refuse_handler()
         target = self._targets.get(topic) or self._target(topic)
         if value.__class__ is bytes and target.value_is_plain:

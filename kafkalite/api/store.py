@@ -848,6 +848,9 @@ class Store:
     def flush(self, timeout: float | None = 60.0) -> None:
         """Wait until everything committed so far is on disk.
 
+        After an `OutcomeUnknownError`, this also settles that commit: once this returns, it is either visible, or will
+        never be stored.
+
         Args:
             timeout: Seconds to wait for the store. `None` waits forever.
 
@@ -858,6 +861,7 @@ class Store:
         """
         self._handle.use()
         check_timeout(timeout)
+        self._handle.writer.settle(timeout)
         self._backend.admin.flush(timeout)
 
     def stats(self) -> "Stats":

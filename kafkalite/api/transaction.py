@@ -9,8 +9,8 @@ offsets together.
           --commit-->  UNKNOWN                        it was appended, and may or may not be on the disk
           --commit-->  OPEN                           `commit()` timed out before the store was free
 
-Every outcome other than COMMITTED rewinds the group to its committed offsets. The keys that `get` has read are
-preconditions of the commit (`topic_view`).
+Every outcome other than COMMITTED rewinds the group to its committed offsets; after UNKNOWN, once the store has settled
+the commit. The keys that `get` has read are preconditions of the commit (`topic_view`).
 """
 
 import threading
@@ -700,15 +700,15 @@ class Transaction:
         self._finish(Phase.ABORTED, None, cause or TransactionStateError(f"nothing was committed: {why}"))
 
     def _finish(self, phase: Phase, commit: Commit | None, error: BaseException | None) -> None:
-        """End the transaction with its successful commit, or with an error."""
+        """End the transaction. Without an error, `commit` is stored; with one, it may be."""
         self._phase = phase
         try:
             if self._group is not None:
                 offsets = commit.member_offsets.offsets if commit is not None and commit.member_offsets else {}
-                self._group._end_transaction(None if commit is None else offsets)
+                self._group._end_transaction(offsets, is_committed=error is None)
         finally:
             self._on_end()
-            self._batches.settle(commit, error)
+            self._batches.settle(commit if error is None else None, error)
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
         self._phase = Phase.COMMITTING
@@ -740,10 +740,11 @@ class Transaction:
         else:
             unknown = OutcomeUnknownError(
                 f"it is unknown whether the transaction was committed ({failure}): do not just send it again. With a "
-                "group, keep iterating: it resumes at the right record. Without one, read the topics first"
+                "group, keep iterating: it resumes at the right record. Without one, call store.flush(), and read the "
+                "topics first"
             )
             self._why = str(unknown)
-            self._finish(Phase.UNKNOWN, None, unknown)
+            self._finish(Phase.UNKNOWN, commit, unknown)
             if isinstance(failure, KafkaliteError):
                 raise unknown from failure
 

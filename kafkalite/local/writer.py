@@ -24,6 +24,7 @@ class LocalWriter:
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._engine = engine
         self._identity = identity
+        self._has_claimed = False
         self._max_block: float = settings["max_block_ms"] / 1000
 
     def max_commit_bytes(self) -> int:
@@ -44,6 +45,9 @@ class LocalWriter:
     def claim(self, timeout: float) -> None:
         if self._identity is not None:
             self._identity.claim(timeout)
+            if not self._has_claimed:  # the handle's producers share one claim
+                self.settle(timeout)
+                self._has_claimed = True
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
         from kafkalite.local.transactions.offsets import sent_offset_records  # noqa: PLC0415
@@ -54,6 +58,9 @@ class LocalWriter:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
         TransactionCommit(self._engine, commit, self._identity, self._max_block).run(timeout)
+
+    def settle(self, timeout: float | None) -> None:
+        self._engine.settle(timeout)
 
     def close(self) -> None:
         """There is no connection to release."""

@@ -63,7 +63,7 @@ class KafkaAdmin:
         return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
 
     def brokers(self) -> list[BrokerInfo]:
-        found = self._cluster.retried(lambda seconds: self._cluster.metadata("listing brokers", seconds))
+        found = self._cluster.retried(self._cluster.metadata)
         partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
         leaders = Counter(one.leader for one in partitions)
         replicas = Counter(node for one in partitions for node in one.replicas)

@@ -1,6 +1,5 @@
 """KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
 
-import ctypes
 import re
 import struct
 import weakref
@@ -9,14 +8,8 @@ from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 import confluent_kafka
-from confluent_kafka import (
-    KafkaError,
-    KafkaException,
-    TopicCollection,
-)
-from confluent_kafka.admin import (
-    AdminClient,
-)
+import confluent_kafka.admin
+from confluent_kafka import KafkaError, KafkaException, TopicCollection
 
 from kafkalite.errors import (
     ClosedError,
@@ -26,7 +19,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.log import log
-from kafkalite.remote.failure import client_code, failure
+from kafkalite.remote.failure import client_code, failure, translated
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -53,11 +46,17 @@ _connecting: Final[list[Deadline]] = []
 
 
 class ProducerClient(confluent_kafka.Producer):
-    """The library's producer, subclassed to allow weak references."""
+    """The library's producer, which can be referenced weakly. `KafkaWriter` needs its errors as they are."""
 
 
+@translated
 class ConsumerClient(confluent_kafka.Consumer):
-    """The library's consumer, subclassed to allow weak references."""
+    """The library's consumer, which raises kafkalite's errors."""
+
+
+@translated
+class AdminClient(confluent_kafka.admin.AdminClient):
+    """The library's admin client, which raises kafkalite's errors. Its futures do not: see `KafkaCluster.outcome`."""
 
 
 def _let_clients_connect() -> None:
@@ -73,7 +72,7 @@ def _let_clients_connect() -> None:
 def _leak_clients() -> None:
     """Keep the parent's clients alive in a forked child: deleting one would wait for threads that do not exist."""
     for client in list(_clients):
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))
+        lifecycle.keep_forever(client)
 
 
 lifecycle.at_fork(before=_let_clients_connect, in_child=_leak_clients)
@@ -110,6 +109,8 @@ class KafkaCluster:
         self._settings["bootstrap.servers"] = hosts_of(target)
         self._admins: dict[int, AdminClient] = {}
         self._connection_error: KafkaError | None = None
+        self.in_doubt: list[Any] = []
+        """For `remote.writer`: the clients whose transaction may or may not be committed."""
 
     # Clients
 
@@ -130,6 +131,8 @@ class KafkaCluster:
             client = kind(self._settings | own | overrides)
         except KafkaException as error:
             raise failure(error, f"{self.name}: connecting") from error
+        group = f": group {settings['group_id']!r}" if "group_id" in settings and on_error is None else ""
+        vars(client)["description"] = self.name + group
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
@@ -150,6 +153,7 @@ class KafkaCluster:
 
     def use(self) -> None:
         """Raise `ClosedError` unless this is open."""
+        lifecycle.notice_fork()
         if not self.is_open:
             raise ClosedError(f"the connection to {self.name} is closed: open it again with kafkalite.connect()")
 
@@ -221,10 +225,7 @@ class KafkaCluster:
     def ask_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Like `ask`, without retries."""
         admin = self.admin  # held until all responses arrive
-        try:
-            futures = getattr(admin, method)(*arguments, **options)
-        except SystemError as error:  # the library ignored the exception of a signal handler, such as Ctrl-C's
-            raise error.__cause__ or error from None
+        futures = getattr(admin, method)(*arguments, **options)
         return {key: self.outcome(future, what) for key, future in futures.items()}
 
     def retried(self, attempt: Callable[[float], T]) -> T:
@@ -244,12 +245,9 @@ class KafkaCluster:
 
         return self.until(once, KafkaTimeoutError)
 
-    def metadata(self, what: str, seconds: float = CALL_SECONDS) -> Any:
+    def metadata(self, seconds: float = CALL_SECONDS) -> Any:
         """Return the brokers that are online, and all topics with their partitions."""
-        try:
-            return self.admin.list_topics(timeout=seconds)
-        except KafkaException as error:
-            raise failure(error, f"{self.name}: {what}") from error
+        return self.admin.list_topics(timeout=seconds)
 
     def node_ids(self) -> list[int]:
         """Return the ids of the brokers that are online. Any broker answers, without describing topics."""
@@ -263,8 +261,8 @@ class KafkaCluster:
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
         try:
-            found = self.admin.list_topics(timeout=FIRST_TRY_SECONDS).brokers.values()
-        except KafkaException:
+            found = self.metadata(FIRST_TRY_SECONDS).brokers.values()
+        except KafkaliteError:
             return []
         return [host_and_port(str(one.host), one.port) for one in found]
 

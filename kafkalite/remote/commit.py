@@ -3,12 +3,17 @@
 Each commit borrows a producer id, with that id's next epoch, and keeps both until its outcome is known. So an id has
 one commit in flight, and the server's receipt for that commit is never displaced. The id of a commit whose outcome
 stays unknown is never used for another one.
+
+Such a commit may still be in the network, or in the server's queue. So before any later commit of the connection, an
+empty attempt fences it: the server ignores earlier attempts from then on, and responds when all that it has admitted
+are published.
 """
 
 import contextlib
 import struct
 import weakref
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets
@@ -23,6 +28,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     ProducerFencedError,
     RecordTooLargeError,
+    SequenceError,
     UnknownPartitionError,
     UnknownTopicError,
 )
@@ -47,7 +53,7 @@ from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
 from kafkalite.formats.schemas.extension import error_of
 from kafkalite.formats.schemas.message import encode
 from kafkalite.remote import extensions
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Link, Retries
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.commit import Append, moved, new_producer_id
 from kafkalite.system import disk
@@ -153,6 +159,12 @@ class CommitWriter:
         if commit.error is not None:
             raise commit.error
 
+    def settle(self, timeout: float | None) -> None:
+        """Fence the commits of this connection whose outcome is unknown."""
+        retries = Retries(self._connection, timeout)
+        while self._connection.in_doubt:
+            _attempt(retries, self._fence)
+
     def close(self) -> None:
         """Do nothing: the connection belongs to the store."""
 
@@ -160,24 +172,34 @@ class CommitWriter:
         retries = Retries(self._connection, timeout)
         try:
             while pending := [one for one in commits if not one.is_done]:
-                with retries:
-                    retries.error = self._send(pending, claim, retries.deadline)
-                if retries.error is not None:
-                    try:
-                        retries.wait()
-                    except KafkaTimeoutError:
-                        if isinstance(retries.error, NotEnoughReplicasError):
-                            raise retries.error from None
-                        raise
+                _attempt(retries, self._fence if self._connection.in_doubt else partial(self._send, pending, claim))
         except BaseException as error:
-            flights = filter(None, map(self._flights.get, commits))
-            if not any(one.data.attempt for one in flights) and not any(
-                one.is_done and not one.error for one in commits
-            ):
+            flights = [one for one in map(self._flights.get, commits) if one is not None and one.data.attempt]
+            if not flights and not any(one.is_done and not one.error for one in commits):
                 raise
+            unknown = self._give_up(flights, error if isinstance(error, KafkaliteError) else "the call was interrupted")
             if not isinstance(error, KafkaliteError):
-                raise error from self._unknown("the call was interrupted")
-            raise self._unknown(error) from error
+                raise error from unknown
+            raise unknown from error
+
+    def _fence(self, deadline: Deadline) -> KafkaliteError | None:
+        """Send an empty attempt for commits that are in doubt. Return an error if that must be repeated."""
+        in_doubt = self._connection.in_doubt
+        chosen = list(in_doubt.copy().items())[:MAX_COMMITS]
+        commits = [CommitData(producer_id=key[0], producer_epoch=key[1], attempt=count) for key, (count, _) in chosen]
+        with self._connection.link(deadline) as link:
+            _refuse_deposed(link, (leader_epoch for _, (_, leader_epoch) in chosen))
+            response = link.call(COMMIT, CommitRequest(commits=commits), deadline)
+            for failure in filter(None, [response.failure, *(one.failure for one in response.results)]):
+                error = error_of(failure)
+                if isinstance(error, OutcomeUnknownError | NotEnoughReplicasError):
+                    return error
+                if not isinstance(error, SequenceError):  # a later attempt has fenced it
+                    raise error
+        for key, sent in chosen:
+            if in_doubt.get(key) is sent:
+                in_doubt.pop(key, None)
+        return None
 
     def _send(
         self, pending: Sequence[Commit], claim: TransactionalClaim | None, deadline: Deadline
@@ -187,8 +209,7 @@ class CommitWriter:
             chosen = list(self._fitting(pending, claim, link.leader))
             if not chosen:
                 return None
-            if any(flight.leader_epoch > link.leader.epoch for _, flight in chosen):
-                raise NotLeaderError(f"the broker at {link.address} has been deposed")
+            _refuse_deposed(link, (flight.leader_epoch for _, flight in chosen))
             request = CommitRequest(commits=[CommitData(**vars(flight.data)) for _, flight in chosen])
             for _, flight in chosen:  # in doubt until the response says otherwise
                 flight.data.attempt += 1
@@ -201,7 +222,7 @@ class CommitWriter:
             if len(response.results) != len(chosen):
                 raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
             self._connection.leader = link.leader._replace(max_commit_bytes=response.max_commit_bytes)
-            errors = [self._settle(*one, result) for one, result in zip(chosen, response.results, strict=True)]
+            errors = [self._record(*one, result) for one, result in zip(chosen, response.results, strict=True)]
             for error in errors:
                 if isinstance(error, NotLeaderError):
                     raise error
@@ -259,7 +280,7 @@ class CommitWriter:
         flight = self._flights[commit] = _Flight(data)
         return flight
 
-    def _settle(self, commit: Commit, flight: _Flight, result: CommitResult) -> KafkaliteError | None:
+    def _record(self, commit: Commit, flight: _Flight, result: CommitResult) -> KafkaliteError | None:
         """Record an attempt's result. Return its error if the commit is still pending."""
         if result.failure is None:
             commit.offsets = result.base_offsets
@@ -276,7 +297,7 @@ class CommitWriter:
             return None
         error = error_of(result.failure)
         if result.status == Status.UNKNOWN:
-            return error if isinstance(error, NotLeaderError) else self._unknown(error)
+            return error if isinstance(error, NotLeaderError) else OutcomeUnknownError(str(error))
         flight.data.attempt = 0 if result.status == Status.REFUSED else flight.data.attempt - 1
         if isinstance(error, NotLeaderError | NotEnoughReplicasError) or (error.retriable and flight.data.attempt):
             return error
@@ -302,7 +323,7 @@ class CommitWriter:
                 commit.error, commit.is_done = error, True
 
     def _fail(self, commit: Commit, flight: _Flight, error: KafkaliteError) -> None:
-        commit.error, commit.is_done = self._unknown(error) if flight.data.attempt else error, True
+        commit.error, commit.is_done = self._give_up([flight], error) if flight.data.attempt else error, True
         if not flight.data.attempt:
             self._release(commit, flight)
 
@@ -311,11 +332,34 @@ class CommitWriter:
         if flight.data.producer_epoch < MAX_EPOCH:
             self._free.setdefault(flight.pid, []).append((flight.data.producer_id, flight.data.producer_epoch + 1))
 
-    def _unknown(self, reason: object) -> OutcomeUnknownError:
+    def _give_up(self, flights: Sequence[_Flight], reason: object) -> OutcomeUnknownError:
+        """Mark commits as in doubt, and return the error for their caller."""
+        for flight in flights:
+            data = flight.data
+            self._connection.in_doubt[data.producer_id, data.producer_epoch] = data.attempt, flight.leader_epoch
         return OutcomeUnknownError(
-            f"it is unknown whether {self._connection.bootstrap} stored the commit ({reason}): read the topic before "
-            "you send the records again"
+            f"it is unknown whether {self._connection.bootstrap} stored the commit ({reason}): call store.flush(), and "
+            "read the topic before you send the records again"
         )
+
+
+def _attempt(retries: Retries, send: Callable[[Deadline], KafkaliteError | None]) -> None:
+    """Call `send`, and back off if it returns an error or loses its connection. Raises at the deadline."""
+    with retries:
+        retries.error = send(retries.deadline)
+    if retries.error is not None:
+        try:
+            retries.wait()
+        except KafkaTimeoutError:
+            if isinstance(retries.error, NotEnoughReplicasError):
+                raise retries.error from None
+            raise
+
+
+def _refuse_deposed(link: Link, leader_epochs: Iterable[int]) -> None:
+    """Raise `NotLeaderError` if an earlier attempt went to a later leader than this one."""
+    if any(epoch > link.leader.epoch for epoch in leader_epochs):
+        raise NotLeaderError(f"the broker at {link.address} has been deposed")
 
 
 def _is_stale(error: KafkaliteError | None) -> bool:

@@ -144,6 +144,8 @@ class Connection:
         self.bootstrap = bootstrap
         self.leader: LeaderInfo | None = None
         """The leader's most recent report."""
+        self.in_doubt: dict[tuple[int, int], tuple[int, int]] = {}
+        """For `remote.commit`: by producer id and epoch, the attempts and leader epoch of each unsettled commit."""
         self._settings = settings
         hosts = [one.rpartition(":") for one in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]

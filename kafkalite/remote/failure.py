@@ -3,7 +3,9 @@
 A Kafka error code maps to the class with that code. The library's own errors have negative codes.
 """
 
-from typing import Final
+import functools
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 
@@ -25,6 +27,8 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
+
+C = TypeVar("C", bound=type)
 
 
 def client_code(name: str) -> int:
@@ -88,3 +92,34 @@ def failure(error: KafkaError | KafkaException, what: str) -> KafkaliteError:
     """Return the kafkalite error to raise. `what` describes the operation that failed."""
     found: KafkaError = error.args[0] if isinstance(error, KafkaException) else error
     return KINDS.get(found.code(), KafkaliteError)(f"{what}: {found.str()}")
+
+
+def code_of(error: KafkaliteError) -> int | None:
+    """Return the code of the library's exception that an error was raised for."""
+    return int(error.__cause__.args[0].code()) if isinstance(error.__cause__, KafkaException) else None
+
+
+def translated(cls: C) -> C:
+    """Make the methods that a class inherits from a client of the library raise kafkalite's errors.
+
+    Their messages begin with the object's `description`.
+    """
+    for name in dir(cls):
+        if not name.startswith("_") and callable(method := getattr(cls, name)):
+            setattr(cls, name, _translating(method))
+    return cls
+
+
+def _translating(method: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(method)
+    def call(client: Any, *arguments: Any, **options: Any) -> Any:
+        try:
+            return method(client, *arguments, **options)
+        except KafkaException as error:
+            raise failure(error, f"{client.description}: {method.__name__}") from error
+        except RuntimeError as error:  # the client is closed, or in a state that does not allow the call
+            raise KafkaliteError(f"{client.description}: {method.__name__}: {error}") from error
+        except SystemError as error:  # the library ignored the exception of a signal handler, such as Ctrl-C's
+            raise error.__cause__ or error from None
+
+    return call

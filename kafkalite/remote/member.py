@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
 
-from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
 from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
@@ -28,12 +28,14 @@ from kafkalite.errors import (
     NotEnoughReplicasError,
     OffsetOutOfRangeError,
     OutcomeUnknownError,
+    UnknownPartitionError,
     UnknownTopicError,
     UnsupportedError,
 )
 from kafkalite.log import log
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
-from kafkalite.remote.failure import client_code, failure
+from kafkalite.remote.connection import MIN_TIMEOUT
+from kafkalite.remote.failure import client_code, code_of, failure
 from kafkalite.remote.reader import (
     GROWTH_SECONDS,
     PartitionKey,
@@ -60,6 +62,9 @@ AUTO_COMMIT_SECONDS: Final = 1.0
 """How long an automatic commit waits for a kafkalite server."""
 _TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, UnknownTopicError
 """Errors of an automatic commit that are only logged. The next commit covers its offsets."""
+_NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
+"""Errors of a seek in a partition that the library has not started yet, or has just lost."""
+_DELETED: Final = UnknownPartitionError, UnknownTopicError
 
 
 class KafkaMember:
@@ -71,6 +76,7 @@ class KafkaMember:
         protocol_settings = _protocol_settings(cluster, settings)
         self._writer = writer
         self.group_id = group_id
+        self._name = f"{cluster.name}: group {group_id!r}"
         self.has_forfeited = False
         self._cluster = cluster
         self._catalog = topics
@@ -84,8 +90,9 @@ class KafkaMember:
         self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
         self.positions: dict[PartitionKey, int] = {}
         self.paused: set[PartitionKey] = set()
-        self._sought: dict[PartitionKey, int] = {}
-        """The target of a seek, or the start of a partition without an offset, until something is committed."""
+        self.sought: dict[PartitionKey, int] = {}
+        self._moving: set[PartitionKey] = set()
+        """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
         self._committed: dict[PartitionKey, int] = {}
         self._latest_starts: dict[PartitionKey, int] = {}
         """Where `auto_offset_reset="latest"` started. Until that is committed, a restart would skip records."""
@@ -172,13 +179,8 @@ class KafkaMember:
 
     def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
         """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
-        requested = list(partitions)
-        try:
-            found = self._consumer.committed(requested, CALL_SECONDS) if requested else []
-        except KafkaException as error:
-            raise failure(error, f"{self._cluster.name}: committed offsets of group {self.group_id!r}") from error
         starts: dict[PartitionKey, int] = {}
-        for one in found:
+        for one in self._committed_offsets([(one.topic, one.partition) for one in partitions], CALL_SECONDS):
             key = (one.topic, one.partition)
             first, end = self._catalog.stable_bounds(self._topics[one.topic], [one.partition])[one.partition]
             if one.offset >= 0 and first <= one.offset:
@@ -189,9 +191,9 @@ class KafkaMember:
                     f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
                     "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
-            starts[key] = self._sought[key] = first
+            starts[key] = self.sought[key] = first
             if self._reset == "latest" and key in self._original:  # all records of an added partition are new
-                starts[key] = self._sought[key] = self._latest_starts[key] = end
+                starts[key] = self.sought[key] = self._latest_starts[key] = end
                 self._next_commit = Deadline(0)
         return starts
 
@@ -213,10 +215,11 @@ class KafkaMember:
             self._error = error
         self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
         self.paused.difference_update(keys)
+        self._moving.difference_update(keys)
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
         for key in keys:
-            for table in (self.owned, self.positions, self._sought, self._committed, self._ends, self._delivered):
+            for table in (self.owned, self.positions, self.sought, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._latest_starts.pop(key, None)
         self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
@@ -240,6 +243,7 @@ class KafkaMember:
         if self._corrupt is not None:
             raise self._corrupt
         self._apply_pauses()
+        self._apply_seeks()
         if self._unstarted:
             again, self._unstarted = self._unstarted, []
             self._on_assign(self._consumer, again)
@@ -249,7 +253,7 @@ class KafkaMember:
         self._polled_at = clock.monotonic()
         for key, some in groupby(messages, partition_key_of):
             for is_record, found in groupby(some, lambda message: message.error() is None):
-                if is_record and key in self.positions:
+                if is_record and key in self.positions and key not in self._moving:
                     try:
                         self._runs.append(run_of(self._subscription.source(self._topics[key[0]]), key[1], list(found)))
                     except CorruptRecordError as corrupt:
@@ -284,18 +288,19 @@ class KafkaMember:
             self._delivered.pop(key, None)
             self._go_to(key, first)
             self._latest_starts.pop(key, None)
-            self._sought[key] = self._committed[key] = first
+            self.sought[key] = self._committed[key] = first
         self._topics[topic.name] = topic
 
     def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
         for event in events:
             error: KafkaError = event.error()
             if error.code() == client_code("PARTITION_EOF"):
-                self._ends[key] = event.offset()
+                if key not in self._moving:
+                    self._ends[key] = event.offset()
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
                 log().warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
             else:
-                self._error = self._error or _member_failure(error, f"{self._cluster.name}: group {self.group_id!r}")
+                self._error = self._error or _member_failure(error, self._name)
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
@@ -335,7 +340,7 @@ class KafkaMember:
             self._subscribe()
         known = self._original | self.owned.keys()
         if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
-            with suppress(KafkaException):  # in a classic group, only new metadata starts the rebalance
+            with suppress(KafkaliteError):  # in a classic group, only new metadata starts the rebalance
                 self._consumer.list_topics(timeout=JOIN_SECONDS)
         return {
             (topic.name, number): end
@@ -422,7 +427,8 @@ class KafkaMember:
 
     def seek(self, partition: PartitionKey, offset: int) -> None:
         self._go_to(partition, offset)
-        self._sought[partition] = offset
+        self.sought[partition] = offset
+        self._committed.pop(partition, None)
         if self._commits:
             with suppress(FencedMemberError):  # already reassigned
                 self._commit({partition: offset})
@@ -430,11 +436,11 @@ class KafkaMember:
     def hold(self, is_held: bool) -> None:
         """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
 
-    def rewind(self) -> None:
+    def rewind(self, timeout: float) -> None:
+        found = self._committed_offsets(self.positions.keys() - self.sought.keys(), max(timeout, MIN_TIMEOUT))
+        self.record_commit({(one.topic, one.partition): one.offset for one in found if one.offset >= 0})
         for key in list(self.positions):
-            offset = self._sought[key] if key in self._sought else self.committed(key)
-            if offset is not None:
-                self._go_to(key, offset)
+            self._go_to(key, self.sought[key] if key in self.sought else self._committed[key])
 
     def _go_to(self, key: PartitionKey, offset: int) -> None:
         """Continue a partition at another offset."""
@@ -449,15 +455,17 @@ class KafkaMember:
             return
         self._runs = deque(run for run in self._runs if _key_of_run(run) != key)
         self._ends.pop(key, None)
-        self._cluster.until(lambda: self._seek(key, offset), KafkaTimeoutError)
+        self._moving.add(key)
+        self._apply_seeks()
 
-    def _seek(self, key: PartitionKey, offset: int) -> None:
-        try:
-            self._consumer.seek(TopicPartition(*key, offset))
-        except KafkaException as error:
-            if error.args[0].code() != client_code("STATE"):
-                raise failure(error, f"{self._cluster.name}: seeking in {key}") from error
-            raise KafkaTimeoutError(f"{self._cluster.name}: partition {key} has not started yet") from error
+    def _apply_seeks(self) -> None:
+        for key in list(self._moving):
+            try:
+                self._consumer.seek(TopicPartition(*key, self.positions[key]))
+                self._moving.remove(key)
+            except KafkaliteError as error:
+                if code_of(error) not in _NOT_FETCHING:
+                    raise
 
     def bounds(self, partition: PartitionKey) -> tuple[int, int]:
         """Return a partition's log start offset and last stable offset."""
@@ -518,13 +526,11 @@ class KafkaMember:
         self.refuse_replaced(offsets)
         texts = metadata or {}
         requested = [TopicPartition(*key, offset, texts.get(key, "")) for key, offset in offsets.items()]
-        try:
-            results = self._consumer.commit(offsets=requested, asynchronous=False)
-        except KafkaException as error:
-            raise failure(error, f"{self._cluster.name}: committing offsets of group {self.group_id!r}") from error
-        for result in results:
+        if self._writer is not None:
+            self._writer.settle(CALL_SECONDS)  # an automatic commit that timed out must not replace this one
+        for result in self._consumer.commit(offsets=requested, asynchronous=False):
             if result.error is not None:
-                raise failure(result.error, f"{self._cluster.name}: committing offsets of group {self.group_id!r}")
+                raise failure(result.error, f"{self._name}: committing offsets")
         self.record_commit(offsets)
 
     def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
@@ -545,12 +551,21 @@ class KafkaMember:
         self._committed |= offsets
         for key, offset in offsets.items():
             if self._latest_starts.pop(key, None) != offset:  # the start must not replace a seek
-                self._sought.pop(key, None)
+                self.sought.pop(key, None)
 
     def committed(self, partition: PartitionKey) -> int | None:
         """Return the group's committed offset for a partition."""
-        (found,) = self._consumer.committed([TopicPartition(*partition)], CALL_SECONDS)
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
         return found.offset if found.offset >= 0 else None
+
+    def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
+        """Look up the group's offsets, which are negative where it has none."""
+        partitions = [TopicPartition(*key) for key in keys]
+        found: list[TopicPartition] = self._consumer.committed(partitions, timeout) if partitions else []
+        for one in found:
+            if one.error is not None and not isinstance(error := failure(one.error, self._name), _DELETED):
+                raise error
+        return found
 
     def members(self) -> dict[str, list[model.TopicPartition]]:
         """Return all members, with their partitions."""

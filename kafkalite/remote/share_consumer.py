@@ -11,14 +11,13 @@ from itertools import groupby, islice
 from typing import Any, Final, NoReturn
 
 import confluent_kafka
-from confluent_kafka import KafkaException
 from confluent_kafka import admin as kafka
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
 from kafkalite.model import TopicPartition
 from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster
-from kafkalite.remote.failure import failure, unsupported
+from kafkalite.remote.failure import failure, translated, unsupported
 from kafkalite.remote.reader import run_of
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -40,8 +39,9 @@ _INSTEAD: Final = "or keep the queue in a kafkalite store or server"
 _RecordKey = tuple[str, int, int]
 
 
+@translated
 class ShareConsumer(confluent_kafka.ShareConsumer):
-    """The library's share consumer, which can be referenced weakly."""
+    """The library's share consumer, which raises kafkalite's errors."""
 
 
 class KafkaShareMember:
@@ -140,8 +140,6 @@ class KafkaShareMember:
                 self._acknowledge(consumer, exchange)
                 if exchange.max_records:
                     self._deliver(consumer, exchange)
-            except KafkaException as error:
-                raise failure(error, self._name) from error
             finally:
                 if exchange.is_last:
                     self._consumer = None
@@ -199,10 +197,7 @@ class KafkaShareMember:
         with self._lock:
             if self._consumer is None or self._buffered:
                 return True
-            try:
-                messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
-            except KafkaException as error:
-                raise failure(error, self._name) from error
+            messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
             self._until_ms = clock.boot_ms() + self._config.acquire_timeout_ms
             self._buffered = {
                 (one.topic(), one.partition(), one.offset()): one for one in messages if one.error() is None

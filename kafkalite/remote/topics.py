@@ -7,7 +7,7 @@ the time of the lookup, in seconds.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import IsolationLevel, KafkaError, TopicCollection, TopicPartition
 from confluent_kafka.admin import (
     AlterConfigOpType,
     ConfigEntry,
@@ -23,15 +23,16 @@ from kafkalite.backend import Progress
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
+    KafkaliteError,
     KafkaTimeoutError,
     StorePermissionError,
     UnknownPartitionError,
     UnknownTopicError,
 )
 from kafkalite.model import INTERNAL_TOPICS, SettingInfo
-from kafkalite.remote.cluster import CALL_SECONDS, KafkaCluster, topic_id_of
+from kafkalite.remote.cluster import KafkaCluster, topic_id_of
 from kafkalite.remote.connection import Connection
-from kafkalite.remote.failure import unsupported
+from kafkalite.remote.failure import code_of, unsupported
 from kafkalite.remote.offsets import NO_RECORD
 from kafkalite.remote.settings import describe_settings
 from kafkalite.storage.catalog import TopicState
@@ -72,7 +73,7 @@ class KafkaTopics:
 
     def names(self) -> list[str]:
         """Return the sorted names of all topics except Kafka's internal ones."""
-        return sorted(self._cluster.metadata("listing topics").topics.keys() - set(INTERNAL_TOPICS))
+        return sorted(self._cluster.metadata().topics.keys() - set(INTERNAL_TOPICS))
 
     def get(self, name: str) -> TopicState:
         return self._describe(name, needs_settings=False)
@@ -128,9 +129,11 @@ class KafkaTopics:
         new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=configs)
         admin = self._cluster.admin  # held until the response arrives
         (future,) = admin.create_topics([new]).values()
-        error = future.exception(CALL_SECONDS)
-        if error is not None and _code(error) != KafkaError.TOPIC_ALREADY_EXISTS:
+        try:
             self._cluster.outcome(future, f"creating topic {name!r}")
+        except KafkaliteError as error:
+            if code_of(error) != KafkaError.TOPIC_ALREADY_EXISTS:
+                raise
         return self._cluster.until(lambda: self.get(name), UnknownTopicError)
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
@@ -231,10 +234,6 @@ def _same(topic: TopicState, now: TopicState) -> TopicState:
     if now.topic_id != topic.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
     return now
-
-
-def _code(error: BaseException) -> int | None:
-    return error.args[0].code() if isinstance(error, KafkaException) else None
 
 
 def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:

@@ -3,6 +3,8 @@
 A single record, and a producer's batch, are produced as they are. Everything else that must be atomic is one Kafka
 transaction, which starts only when the commit does. Each call returns when all its records have a delivery report, so
 calls keep their order.
+
+If the commit of a transaction times out, its client is kept, and repeats the commit before any later one.
 """
 
 import struct
@@ -97,6 +99,7 @@ class _Client:
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
         self.is_fenced = False
+        self.settling = threading.Lock()
         self._batch_size: int = settings["batch_size"]
         self._limiting = threading.Lock()
 
@@ -142,6 +145,19 @@ class _Client:
                     break
             sent.produced += 1
 
+    def finish_commit(self, seconds: float, what: str) -> None:
+        """Repeat the commit of a transaction, which ends it one way or the other. Raises `KafkaTimeoutError`."""
+        for call in (self.producer.commit_transaction, self.producer.abort_transaction):
+            try:
+                return call(max(seconds, 1.0))
+            except KafkaException as error:
+                reason = error.args[0]
+                if reason.retriable():
+                    raise KafkaTimeoutError(f"{what}: {reason.str()}") from error
+                self.is_fenced |= isinstance(failure(reason, what), ProducerFencedError)
+        self.is_broken = True
+        return None
+
     def _wait(self, appends: Sequence[_Sent]) -> None:
         for sent in appends:
             while not sent.is_done():
@@ -176,17 +192,30 @@ class TransactionalClients:
         self._idle: list[_Client] = []
         self._lock = threading.Lock()
 
-    def use(self, work: Callable[[_Client], object]) -> None:
+    def settle(self, deadline: Deadline) -> None:
+        """End the connection's transactions whose commit timed out. Raises `KafkaTimeoutError`."""
+        in_doubt, what = self._cluster.in_doubt, f"{self._cluster.name}: ending an earlier transaction"
+        for client in list(in_doubt):
+            if client.forks == lifecycle.forks:
+                with client.settling:
+                    if client in in_doubt:
+                        client.finish_commit(min(deadline.left(), TRANSACTION_TIMEOUT_MS / 1000), what)
+                        in_doubt.remove(client)
+
+    def use(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
         """Call `work` with a client that is ready for a transaction."""
         with self._lock if self._name is not None else threading.Lock():
+            self.settle(deadline)
             try:
                 client = self._idle.pop()
             except IndexError:
                 client = self._new()
+            if client.is_broken and not self._is_fenced(client):
+                client = self._new()
             try:
                 work(client)
             finally:
-                if not client.is_broken or self._is_fenced(client):
+                if self._name is not None or not (client.is_broken or client in self._cluster.in_doubt):
                     self._idle.append(client)
 
     def claim(self) -> None:
@@ -308,6 +337,9 @@ class KafkaWriter:
             self._transactional.claim()
             self._has_claimed = True
 
+    def settle(self, timeout: float | None) -> None:
+        self._transactional.settle(Deadline(timeout))
+
     def check_offsets(self, offsets: GroupOffsets) -> None:
         """A cluster checks offsets only when they are sent, which is at the commit."""
 
@@ -317,7 +349,8 @@ class KafkaWriter:
         for sent in commit.group_offsets:
             for topic in sent.topics.values():
                 self._cluster.refuse_replaced(topic)
-        self._transactional.use(partial(self._transact, commit, appends, Deadline(timeout)))
+        deadline = Deadline(timeout)
+        self._transactional.use(partial(self._transact, commit, appends, deadline), deadline)
         with suppress(KafkaliteError):  # it is committed, whatever this lookup says
             self._await_visible(appends)
 
@@ -335,7 +368,7 @@ class KafkaWriter:
             reason = error.args[0] if isinstance(error, KafkaException) else None
             found = error if reason is None else failure(reason, f"{self._cluster.name}: committing a transaction")
             if is_committing and (reason is None or not (reason.txn_requires_abort() or reason.fatal())):
-                client.is_broken = True
+                self._cluster.in_doubt.append(client)
                 unknown = OutcomeUnknownError(str(found))
                 if reason is None:
                     raise error from unknown
@@ -350,9 +383,7 @@ class KafkaWriter:
         """Abort the open transaction, and return the error to raise."""
         try:
             client.producer.abort_transaction(self._settings["max_block_ms"] / 1000)
-        except (
-            KafkaException
-        ) as abort_error:  # the cluster aborts it at its timeout, or for the next claimant of the id
+        except KafkaException as abort_error:  # the cluster aborts it at its timeout, or for the id's next claimant
             client.is_broken = True
             reason = failure(abort_error, f"{self._cluster.name}: committing a transaction")
             if isinstance(reason, ProducerFencedError) and isinstance(error, KafkaliteError):

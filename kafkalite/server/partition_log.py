@@ -359,9 +359,7 @@ class PartitionLogs:
                     f"topic {wanted.topic.name!r}, partition {wanted.partition} has offsets {start} to {end}, not "
                     f"{wanted.offset}"
                 )
-            stable_end = self.transactions.stable_end(
-                snapshot, TopicPartition(wanted.topic.name, wanted.partition), end
-            )
+            stable_end = self.transactions.stable_end(snapshot, wanted.topic, wanted.partition, end)
             visible_end = stable_end if reads_committed else end
             for row in snapshot.batches(log_id, wanted.offset):
                 if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
@@ -387,9 +385,7 @@ class PartitionLogs:
         if timestamp_ms == EARLIEST:
             return ListedOffset(start)
         if reads_committed:
-            end = engine.read(
-                lambda snapshot: self.transactions.stable_end(snapshot, TopicPartition(topic.name, partition), end)
-            )
+            end = engine.read(self.transactions.stable_end, topic, partition, end)
         if timestamp_ms == LATEST:
             return ListedOffset(end)
         if timestamp_ms == GREATEST_TIMESTAMP:

@@ -21,7 +21,6 @@ from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
-from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
 from kafkalite.storage import group_config
@@ -242,9 +241,7 @@ class ServedMember:
         engine, transactions = self._engine, self._logs.transactions
         return engine.read(
             lambda snapshot: {
-                key: transactions.stable_end(
-                    snapshot, TopicPartition(key.topic.name, key.partition), snapshot.high_watermark(key.log_id)
-                )
+                key: transactions.stable_end(snapshot, key.topic, key.partition, snapshot.high_watermark(key.log_id))
                 for key in keys
             }
         )

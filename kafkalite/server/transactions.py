@@ -23,6 +23,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.schemas.internal_records import TransactionLog, check_transactional_id
 from kafkalite.local.groups.group_log import Committed, TopicLookup
+from kafkalite.local.read.log_reader import ending_transactions
 from kafkalite.local.transactions.state_machine import (
     Add,
     Claim,
@@ -36,6 +37,7 @@ from kafkalite.local.transactions.state_machine import (
 from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import TRANSACTION_LOG
@@ -205,7 +207,7 @@ class Transactions:
             known = self._open[name] = raw, decoded(key, raw)
         return known[1]
 
-    def stable_end(self, snapshot: Snapshot, topic_partition: TopicPartition, end: int) -> int:
+    def stable_end(self, snapshot: Snapshot, topic: TopicState, partition: int, end: int) -> int:
         """Return the last stable offset of a partition whose high watermark is `end`."""
         version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._firsts
         if version != known:
@@ -214,7 +216,9 @@ class Transactions:
                 for added, offset in one.partitions.items():
                     firsts[added] = min(offset, firsts.get(added, offset))
             self._firsts = version, firsts
-        return min(end, firsts.get(topic_partition, end))
+        for _, begin in ending_transactions(self._engine, snapshot, topic, [partition]) if version else ():
+            end = min(end, begin)
+        return min(end, firsts.get(TopicPartition(topic.name, partition), end))
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Return the partitions whose offsets an open transaction may change."""

@@ -18,6 +18,7 @@ from kafkalite import (
     GroupPartition,
     KafkaliteError,
     OffsetOutOfRangeError,
+    OutcomeUnknownError,
     ProducerFencedError,
     QueryError,
     Store,
@@ -118,7 +119,9 @@ class Run:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         with self._claim, suppress(KafkaliteError):
-            is_failure = isinstance(error, KafkaliteError) and not isinstance(error, ProducerFencedError)
+            # After an unknown outcome, this run's checkpoint may be outdated, and must not be written again.
+            is_ours = not isinstance(error, ProducerFencedError | OutcomeUnknownError)
+            is_failure = isinstance(error, KafkaliteError) and is_ours
             message = str(error)[:MAX_MESSAGE_CHARACTERS]
             if is_failure and self._state is not None and self._checkpoint and self._checkpoint.error != message:
                 failed = msgspec.structs.replace(self._checkpoint, error=message)

@@ -250,6 +250,11 @@ class Committer:
                 return  # another thread was faster
             raise
 
+    @property
+    def has_queued(self) -> bool:
+        """Whether an operation waits for another thread to append it. Its own thread may have timed out."""
+        return bool(self._queue)
+
     def _enqueue(self, operations: Sequence[Operation]) -> None:
         """Queue operations, except those that are done or still queued from an earlier try."""
         queued = set(map(id, list(self._queue)))  # read the queue first: an operation leaves it after it is marked done

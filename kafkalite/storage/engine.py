@@ -87,6 +87,7 @@ class Engine:
         self.member_files = MemberFiles(opened.fd, opened.run)
         self._flush_is_due = False
         self._flushed_end = 0
+        self._publish_is_due = False
         self._flush_guard = Guard(f"flushing {self.place.path}")
         self._prepare_is_due = False
         self._owes_flush = False
@@ -160,8 +161,11 @@ class Engine:
                     self._flush_for_topics(operations, Deadline(timeout))
             else:
                 self.flusher.wait(operations[-1].end, Deadline(timeout))
-        except KafkaliteError as failure:
-            disk.release_files(failure)  # deliveries store the error, and can outlive the store
+        except BaseException as failure:
+            if isinstance(failure, KafkaliteError):
+                disk.release_files(failure)  # deliveries store the error, and can outlive the store
+            if operations[0].is_done:
+                self._publish_later(max(one.end for one in operations))
             raise
         if committer.wants_segment:
             self.prepare_later()
@@ -244,6 +248,30 @@ class Engine:
         if not self.is_read_only and positions.durable < positions.tail:
             with contextlib.suppress(StoreFailedError, StoreBusyError, OutcomeUnknownError):
                 self.flusher.wait(positions.tail, Deadline(LEFTOVERS_TIMEOUT))
+
+    def settle(self, timeout: float | None) -> None:
+        """Return when every operation that this process has submitted is visible, or has failed."""
+        deadline = Deadline(timeout)
+        self.use()
+        if not self.is_read_only and self.committer.has_queued:
+            self.decide(lambda _: [], timeout, waits=False)
+        positions = self.positions()
+        if positions.published < positions.tail:
+            self.flush(deadline.timeout())
+
+    def _publish_later(self, end: int) -> None:
+        """Make sure that position `end` is published soon. Its writer may have given up on the flush, or died."""
+        if not self._publish_is_due and self._is_ready and self.committer.leadership is None:
+            background.after(RETRY_SECONDS, self._task(partial(Engine._publish_now, end=end)))
+            self._publish_is_due = True
+
+    def _publish_now(self, end: int) -> None:
+        self._publish_is_due = False
+        with self._flush_guard, contextlib.suppress(ClosedError, OutcomeUnknownError):
+            if self.positions().published < end:
+                self.flusher.wait(end, Deadline(RETRY_SECONDS))
+        with contextlib.suppress(ClosedError):
+            self.read(bool)  # tries again if something is still unpublished
 
     def _flush_later(self) -> None:
         self._flush_is_due = True
@@ -434,7 +462,10 @@ class Engine:
         with opened.reading, opened.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
             if self._schedule_changes[0] != self._seen_changes:
                 self._on_schedule_change()
-            return function(Snapshot(transaction, opened.seen(transaction)), *args)
+            positions = opened.seen(transaction)
+            if positions.published < positions.tail:
+                self._publish_later(positions.tail)
+            return function(Snapshot(transaction, positions), *args)
 
     def positions(self) -> Positions:
         """Return the journal's current positions; raises `ClosedError`."""
@@ -635,7 +666,9 @@ class Engine:
         """Close what was inherited, without unlocking: the locks are the parent's too."""
         self._needs_reopening = True
         self._is_ready = False
-        self.index.abandon()
+        locks = [self.index.reading, self.index.copying, *(() if self.is_read_only else [self.locks.write.threads])]
+        was_in_use = any(lifecycle.is_own(one) or not is_free_within(one, 0) for one in locks)
+        self.index.abandon(is_in_use=was_in_use and lifecycle.was_fork_unprepared)
         with contextlib.suppress(StoreGoneError):
             self.place = self.here()
         self.journal.close()
@@ -656,6 +689,7 @@ def open_engine(
 
     Raises `StoreSettingsError` when the store has other settings than the ones given.
     """
+    lifecycle.notice_fork()
     place = locate(target)
     wanted = dict(settings) | ({"durability": durability} if durability is not None else {})
     with _registry():
@@ -706,6 +740,8 @@ def _before_fork() -> None:
 
 
 def _after_fork_in_child() -> None:
+    global _registry  # noqa: PLW0603  (a thread of the parent may have held it)
+    _registry = greenlets.late_lock()
     for engine in _open_engines():
         engine.after_fork_in_child()
 

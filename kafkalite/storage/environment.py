@@ -20,6 +20,7 @@ it can detect a dead writer.
 
 import contextlib
 import functools
+import importlib
 import operator
 import os
 from collections.abc import Callable
@@ -31,7 +32,7 @@ import lmdb
 from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.system import disk
+from kafkalite.system import disk, lifecycle
 from kafkalite.system.locks import FIRST_BYTE, Lock
 
 HEADER_SIZE: Final = 96
@@ -49,7 +50,25 @@ def open_environment(path: str, **options: Any) -> lmdb.Environment:
     """Call `lmdb.open`. With `lock`, the lock file must exist in full."""
     if disk.LMDB_USES_SEMAPHORES and options["lock"]:
         return cast("lmdb.Environment", _Environment(path, options))
-    return lmdb.open(os.fsencode(path), **options)
+    return _open(path, **options)
+
+
+def _open(path: str, **options: Any) -> lmdb.Environment:
+    """Call `lmdb.open`, even if this process has an environment of its parent that it could not close.
+
+    py-lmdb refuses to open the same files twice, and has no public way to forget an environment.
+    """
+    try:
+        return lmdb.open(os.fsencode(path), **options)
+    except lmdb.Error as error:
+        if not lifecycle.forks or "already open" not in str(error):
+            raise
+    identities = vars(importlib.import_module("lmdb._envid"))
+    original, identities["env_keys"] = identities["env_keys"], lambda *_: ()
+    try:
+        return lmdb.open(os.fsencode(path), **options)
+    finally:
+        identities["env_keys"] = original
 
 
 class _Environment:
@@ -89,7 +108,7 @@ class _Environment:
                 self._header[field] = name.ljust(field.stop - field.start, b"\0")
                 with disk.translated(f"cannot create a semaphore for {path}"):
                     semaphores.create(name)
-            env = lmdb.open(os.fsencode(path), lib_version=0, **options)
+            env = _open(path, lib_version=0, **options)
         finally:
             found = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
             chosen = [name for name in found if name.startswith(LMDB_PREFIX)]

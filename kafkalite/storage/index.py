@@ -214,10 +214,15 @@ class Index:
                 self.is_closed = True
                 self.map.close()
 
-    def abandon(self) -> None:
-        """In a forked child: close what belongs to the parent. The fork waited until no transaction was open."""
+    def abandon(self, *, is_in_use: bool = False) -> None:
+        """In a forked child: close what belongs to the parent, unless one of its transactions may be open.
+
+        LMDB would wait for that transaction's thread, or release its locks.
+        """
         self.is_closed = True
-        self.map.close()
+        if is_in_use:
+            lifecycle.keep_forever(self.env)
+        self.map.close(keeps_environment=is_in_use)
 
     def verify_snapshots(self, verify: Callable[[], None]) -> None:
         """With `read_only`, which takes no locks: call `verify` before and after each snapshot."""

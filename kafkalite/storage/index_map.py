@@ -111,8 +111,9 @@ class IndexMap:
             self.env.close()
             raise StoreFailedError(self.failure) from error
 
-    def close(self) -> None:
-        self.env.close()
+    def close(self, *, keeps_environment: bool = False) -> None:
+        if not keeps_environment:
+            self.env.close()
         self._file = None
 
 

@@ -78,6 +78,14 @@ class Snapshot:
         """Yield a log's batches in order, starting with the first whose last offset is at or after `offset`."""
         return index.batches(self.lmdb_transaction, log_id, offset)
 
+    def batches_backward(self, log_id: int) -> Iterator[BatchRow]:
+        """Yield a log's batches, from the last to the first."""
+        return index.batches_backward(self.lmdb_transaction, log_id)
+
+    def is_published(self, row: BatchRow) -> bool:
+        """Return whether readers see a batch."""
+        return row.position < self.positions.published or row.is_copy
+
     def batch_bounds(self, log_id: int, offset: int) -> tuple[int, int]:
         """Return the first and last offset of the batch at an offset. A gap counts as part of the next batch."""
         before = next(index.batches_backward(self.lmdb_transaction, log_id, offset), None)

@@ -268,5 +268,9 @@ def file_system_type(path: Path) -> str:
     return kind if flags & _MNT_LOCAL or kind in ("nfs", "smbfs") else "remote"
 
 
+def wiped_by_fork() -> None:
+    return None
+
+
 def memory_directory() -> Path | None:
     return None

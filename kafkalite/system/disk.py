@@ -517,6 +517,7 @@ boot_id = native.boot_id
 mount_number = native.mount_number
 file_system_type = native.file_system_type
 memory_directory = native.memory_directory
+wiped_by_fork = native.wiped_by_fork
 at_fork = native.at_fork
 
 

@@ -15,7 +15,9 @@ call starts again: it raises `ClosedError` if it needs the object, and continues
 Exceptions from handlers need no code here: locks are taken and released only by C code (see `locks.Lock`).
 
 **Fork.** The parent holds the registered locks during the fork. The child increments `forks`, and resets the registered
-objects. An object that must not be used in a child remembers `forks`, and compares it.
+objects. An object that must not be used in a child remembers `forks`, and compares it. uWSGI forks without
+calling Python's hooks, so each call first compares the process id (`notice_fork`). Such a child resets its objects
+then, and may find their locks held by threads that it does not have.
 
 **Finalizers and exit.** The garbage collector may interrupt a commit, so the background thread closes leaked objects.
 Stores that are still open at exit are closed, so that they need no recovery.
@@ -105,6 +107,8 @@ def call(method: F, *, is_resumable: bool = False) -> F:
 
     @functools.wraps(method)
     def guard(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        if not same_process[0]:
+            notice_fork()
         if threading.get_ident() != main.ident:
             return method(self, *args, **kwargs)
         outer = main.call
@@ -137,6 +141,7 @@ def closing(method: F) -> F:
 
     @functools.wraps(method)
     def close(self: object) -> None:
+        notice_fork()
         current = main.call if threading.get_ident() == main.ident else None
         if not _held_locks() and (current is None or _caller(sys._getframe(1)) != "handler"):
             close_now(self)
@@ -152,6 +157,7 @@ def closing(method: F) -> F:
 
 def refuse_handler() -> None:
     """Raise `InterruptedCallError` in a handler that interrupts a call. For methods too hot to be a `call`."""
+    notice_fork()
     if main.call is not None and threading.get_ident() == main.ident:
         _refuse_handler(sys._getframe(1))
 
@@ -259,6 +265,14 @@ _GUARD_CODE: Final = call(_caller).__code__
 
 forks = 0
 """The number of forks between the process that imported kafkalite and this one."""
+was_fork_unprepared = False
+"""Whether the last fork bypassed Python's hooks, so that the parent did not hold the registered locks."""
+_wiped: Final = disk.wiped_by_fork()
+same_process: Final = bytearray(1) if _wiped is None else _wiped
+"""If its first byte is set, `notice_fork` has nothing to do. Reading it is cheaper than asking for the process id."""
+same_process[0] = _wiped is not None
+_process_id = _starting_id = disk.process_id()
+_starting: Final[dict[int, threading.RLock]] = {}
 
 
 class _Markable(Protocol):
@@ -295,7 +309,16 @@ def hold_for_fork(lock: threading.RLock, owner: _Markable | None = None) -> None
         owner.is_held = True
 
 
+def notice_fork() -> None:
+    """Reset what this process has inherited, if it was forked without Python's hooks. Other threads wait for that."""
+    if not same_process[0] and (pid := disk.process_id()) != _process_id:
+        with _starting.setdefault(pid, threading.RLock()):
+            if pid != _starting_id:
+                _start_child(is_unprepared=threading.get_ident() not in _held)  # else an earlier hook is calling
+
+
 def _prepare_fork() -> None:
+    notice_fork()
     for before in _before_fork:
         before()
 
@@ -309,10 +332,16 @@ def _release_held() -> None:
     _held.pop(threading.get_ident(), None)
 
 
-def _start_child() -> None:
-    global forks  # noqa: PLW0603  (one for a process, and this is a new process)
-    forks += 1
-    main.ident, main.call, main.wake = threading.get_ident(), None, None
+def _start_child(*, is_unprepared: bool = False) -> None:
+    global forks, was_fork_unprepared, _starting_id, _process_id
+    if _starting_id == disk.process_id():  # an earlier hook has called kafkalite
+        return
+    forks, was_fork_unprepared, _starting_id = forks + 1, is_unprepared, disk.process_id()
+    main.call, main.wake = None, None
+    if is_unprepared:
+        _locks.clear()  # a new thread may get the identity of their owner
+    else:
+        main.ident = threading.get_ident()
     background.forget()
     for in_child in _in_child:
         in_child()
@@ -320,12 +349,20 @@ def _start_child() -> None:
         if (target := reference()) is not None:
             reset(target)
     _release_held()
+    _process_id, same_process[0] = _starting_id, _wiped is not None
 
 
 # If a signal handler raises, Python abandons the interrupted function, drops the exception, and continues to fork. So
 # the parent's functions are registered twice: the second call finishes what Ctrl-C interrupted.
 disk.at_fork(before=_prepare_fork, after_in_parent=_release_held)
 disk.at_fork(before=_prepare_fork, after_in_parent=_release_held, after_in_child=_start_child)
+
+
+def keep_forever(inherited: object) -> None:
+    """Never finalize an object, not even at exit: in a child, that would wait for threads that do not exist."""
+    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 # Finalizers and exit
@@ -345,6 +382,7 @@ def leaked(resource: object, close: Action | None, *, warns: bool = True) -> Non
 
 @atexit.register
 def _close_all() -> None:
+    notice_fork()
     for resource in list(closed_at_exit):
         with contextlib.suppress(Exception):
             resource.close()

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fcntl
 import functools
+import mmap
 import os
 import re
 import struct
@@ -32,6 +33,7 @@ _PUNCH_HOLE: Final = 0x02 | 0x01
 _NOT_COPIED_BY_THE_KERNEL: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 _RENAME_NOREPLACE: Final = 1
 _AT_FDCWD: Final = -100
+_MADV_WIPEONFORK: Final = 18
 _TCP_ESTABLISHED, _TCP_LISTEN = "01", "0A"
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
@@ -225,6 +227,15 @@ def _directories_in_sysfs(fd: int) -> list[Path]:
             return []
         return [Path(f"/sys/fs/btrfs/{found[:8]}-{found[8:12]}-{found[12:16]}-{found[16:20]}-{found[20:]}")]
     return [Path("/sys/fs", kind, block_device) for kind in ("ext4", "xfs", "f2fs")]
+
+
+def wiped_by_fork() -> mmap.mmap | None:
+    try:
+        page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
+        page.madvise(_MADV_WIPEONFORK)
+    except OSError:  # before Linux 4.14
+        return None
+    return page
 
 
 def memory_directory() -> Path | None:

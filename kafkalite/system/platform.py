@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Protocol
 from kafkalite.errors import UnsupportedError
 
 if TYPE_CHECKING:
+    import mmap
+
     from kafkalite.system.disk import Access
     from kafkalite.system.permissions import Need
 
@@ -200,6 +202,9 @@ class Platform(Protocol):
 
     def can_map(self, size: int, /) -> bool:
         """Return whether this process has `size` bytes of address space left."""
+
+    def wiped_by_fork(self) -> "mmap.mmap | None":
+        """Return private memory that is zero in every forked child, if the system has such memory."""
 
     def memory_directory(self) -> Path | None:
         """Return a directory whose files are kept in memory."""

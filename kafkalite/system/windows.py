@@ -492,5 +492,9 @@ def can_map(_size: int) -> bool:
     return True
 
 
+def wiped_by_fork() -> None:
+    return None
+
+
 def memory_directory() -> Path | None:
     return None

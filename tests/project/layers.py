@@ -139,7 +139,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.etcd": "reads the variables of etcdctl, of which one has a password",
         "replication.etcd_process": "as `signal`",
     },
-    "mmap": {"system.disk": "as `os`", "system.posix": "tests for address space, with flags that Windows lacks"},
+    "mmap": {
+        "system.disk": "as `os`",
+        "system.posix": "tests for address space, with flags that Windows lacks",
+        "system.linux": "memory that a fork wipes",
+        "system.platform": "the type of that memory",
+    },
     "fcntl": {"system.linux": "locks", "system.darwin": "locks, and flushes"},
     "msvcrt": {"system.windows": "converts between handles and descriptors"},
     "resource": {"system.posix": "the limit of open files"},

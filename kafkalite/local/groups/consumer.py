@@ -95,6 +95,10 @@ class LocalMember:
     def paused(self) -> set[int]:
         return self._assignment.paused
 
+    @property
+    def sought(self) -> Mapping[int, int]:
+        return self.membership.sought
+
     # Rebalancing
 
     def sync(self) -> None:
@@ -277,10 +281,10 @@ class LocalMember:
     def hold(self, is_held: bool) -> None:
         self.membership.is_held = is_held
 
-    def rewind(self) -> None:
+    def rewind(self, timeout: float) -> None:
         self.membership.file.end()
         for log_id in list(self.positions):
-            offset = self.membership.sought.get(log_id)
+            offset = self.sought.get(log_id)
             if offset is None:
                 offset = self.committed(log_id)
             if offset is not None:

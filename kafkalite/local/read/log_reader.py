@@ -13,7 +13,8 @@ bit clear, which costs one test.
 """
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, UnknownTopicError
@@ -55,22 +56,59 @@ def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict
 def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
     """Like `bounds`, but each partition ends at its last stable offset."""
     found = bounds(engine, topic, partitions)  # first: later transactions start after these ends
-    rows = engine.read(lambda snapshot: list(snapshot.states(TRANSACTION_LOG, b"")))
-    if not rows:
-        return found
+
+    def find(snapshot: Snapshot) -> tuple[list[tuple[bytes, bytes]], list[tuple[int, int]]]:
+        rows = list(snapshot.states(TRANSACTION_LOG, b""))
+        return rows, list(ending_transactions(engine, snapshot, topic, partitions)) if rows else []
+
+    rows, begins = engine.read(find)
+    for number, begin in begins + [one for row in rows for one in _transaction(*row, topic)[1].items()]:
+        if number in found:
+            start, end = found[number]
+            found[number] = start, max(start, min(end, begin))
+    return found
+
+
+def ending_transactions(
+    engine: Engine, snapshot: Snapshot, topic: TopicState, partitions: Sequence[int]
+) -> Iterator[tuple[int, int]]:
+    """Yield a partition and a first offset for each transaction whose marker is appended, but not yet published.
+
+    Readers still wait at such a transaction, but the index already has its final state. So this looks up its last
+    published state in the transaction log.
+    """
+    if snapshot.positions.published >= snapshot.positions.tail:
+        return
+    producers = set()
+    for log_id in map(topic.log_id, partitions):
+        for row in takewhile(lambda one: not snapshot.is_published(one), snapshot.batches_backward(log_id)):
+            attributes, _, _, _, producer_id, *_ = _fields(engine, row)
+            if attributes & CONTROL:
+                producers.add(producer_id)
+    for row in filter(snapshot.is_published, snapshot.batches_backward(TRANSACTION_LOG)) if producers else ():
+        view = read_batch(engine, TRANSACTION_LOG, row)
+        if view is None:
+            raise CorruptRecordError(f"offset {row.last_offset} of the transaction log is damaged: check the store")
+        columns = batch.decode(view)[1]
+        for key, value in zip(reversed(columns.keys), reversed(columns.values), strict=True):
+            producer_id, begins = _transaction(key, value, topic) if key and value else (-1, {})
+            if producer_id in producers:
+                producers.remove(producer_id)
+                yield from (one for one in begins.items() if one[0] in partitions)
+        if not producers:
+            return
+
+
+def _transaction(key: bytes, value: bytes, topic: TopicState) -> tuple[int, dict[int, int]]:
+    """Decode a record of the transaction log: its producer id, and where its open transaction begins in a topic."""
     from kafkalite.formats.schemas.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
 
-    for row in rows:
-        state = decode(TRANSACTION_LOG, *row)
-        if isinstance(state, TransactionLog) and state.partitions:  # only an open one has partitions
-            partitions_in_transaction = [
-                (name, number) for name, numbers in state.partitions.items() for number in numbers
-            ]
-            for (name, number), begin in zip(partitions_in_transaction, state.begins, strict=True):
-                if name == topic.name and number in found:
-                    start, end = found[number]
-                    found[number] = start, max(start, min(end, begin))
-    return found
+    state = decode(TRANSACTION_LOG, key, value)
+    if not isinstance(state, TransactionLog):
+        return -1, {}
+    added = [(name, number) for name, numbers in (state.partitions or {}).items() for number in numbers]
+    pairs = zip(added, state.begins, strict=True)
+    return state.producer_id, {number: begin for (name, number), begin in pairs if name == topic.name}
 
 
 def lag(
@@ -157,9 +195,7 @@ class LogReader:
 
         This reads only the batch's header, and does not verify it.
         """
-        head = self._engine.journal.read(self._rows[-1].position + frame.HEADER_SIZE, HEADER_SIZE)
-        fields = FIELDS.unpack_from(head, PREFIX_SIZE)
-        attributes, last_offset_delta, count = fields[0], fields[1], fields[-1]
+        attributes, last_offset_delta, *_, count = _fields(self._engine, self._rows[-1])
         return not attributes & (TRANSACTIONAL | CONTROL) and count == last_offset_delta + 1
 
     def next_batch(self) -> FetchedBatch | None:
@@ -318,6 +354,11 @@ class LogReader:
         if envelope.last_offset != row.last_offset:
             return None
         return FetchedBatch(envelope, columns)
+
+
+def _fields(engine: Engine, row: BatchRow) -> tuple[int, ...]:
+    """Return the `FIELDS` of a batch's header, without verifying them."""
+    return FIELDS.unpack_from(engine.journal.read(row.position + frame.HEADER_SIZE, HEADER_SIZE), PREFIX_SIZE)
 
 
 def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:

@@ -37,6 +37,8 @@ def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[byte
         partition, tried, row, is_published = found
         if not is_published:
             engine.flush()
+        if row is None:
+            break
         # The record may be removed before it is read: then the key may have a later one.
         reader = PartitionReader(engine, source, partition, tried, tried + 1)
         reader.log.begin_with(row)
@@ -48,14 +50,20 @@ def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[byte
 
 def _latest(
     snapshot: Snapshot, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
-) -> tuple[int, int, BatchRow, bool] | None:
-    """Return the partition, offset and batch of a key's last record, and whether it is published."""
+) -> tuple[int, int, BatchRow | None, bool] | None:
+    """Return the partition, offset and batch of a key's last record, and whether it is published.
+
+    A tombstone has no batch here, and counts only until it is published.
+    """
     snapshot.refresh(topic)
     key_index.refuse_missing(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
     offset = snapshot.key_offset(log_id, key)
-    row = next(snapshot.batches(log_id, offset), None) if offset != NO_RECORD else None
+    if offset == NO_RECORD:
+        end = snapshot.key_end_offset(log_id, key) if snapshot.positions.published < snapshot.positions.tail else None
+        return (partition, end - 1, None, False) if end and end > snapshot.high_watermark(log_id) else None
+    row = next(snapshot.batches(log_id, offset), None)
     return None if row is None else (partition, offset, row, row.position < snapshot.positions.published)
 
 

@@ -159,7 +159,7 @@ def test_an_interrupt_inside_the_admin_client_stays_an_interrupt(
     error = SystemError("returned a result with an exception set")
     error.__cause__ = KeyboardInterrupt()
     cluster = plain._handle.backend._cluster
-    monkeypatch.setattr(type(cluster.admin), "describe_topics", Mock(side_effect=error))
+    monkeypatch.setattr(type(cluster.admin).__base__, "_make_futures_v2", Mock(side_effect=error))
     with pytest.raises(KeyboardInterrupt):
         plain.topic("t")
 

@@ -1,6 +1,9 @@
 """CREATE, DROP, SHOW QUERIES, `on_error`, and windows of persistent queries."""
 
+import contextlib
 import json
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,9 +13,13 @@ import kafkalite
 pytest.importorskip("duckdb")
 
 from kafkalite import ConfigError, QueryError, UnsupportedError
-from kafkalite.sql.catalog import Catalog, read_latest
+from kafkalite.sql.catalog import Catalog, last_checkpoint, read_latest
+from kafkalite.sql.persistent import Run
 from kafkalite.sql.runner import QueryRunner
+from kafkalite.sql.stream import TopicStream
+from kafkalite.sql.window import EventTime, Window
 from tests.default.sql.test_insertion import latest, store
+from tests.kit.stalls import stalled_flushes
 
 __all__ = ["store"]  # fixtures
 
@@ -242,3 +249,72 @@ def test_the_columns_of_a_window(store: kafkalite.Store) -> None:
         FROM clicks WINDOW HOPPING (SIZE 1 HOUR, ADVANCE BY 1 HOUR) GROUP BY window_start EMIT CHANGES
     """)
     assert dict(next(rows)) == {"WINDOWSTART": 3_600_000, "WindowEnd": 7_200_000, "hour": 2, "count_star()": 1}
+
+
+@pytest.mark.parametrize("chunk_records", [1, 1000])
+def test_the_slowest_partition_with_unread_records_holds_the_watermark(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, chunk_records: int
+) -> None:
+    """The partitions are read one after the other, as they are when the backlog does not fit into memory."""
+    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", chunk_records)
+    monkeypatch.setattr(TopicStream, "poll_merged", TopicStream.poll)
+    store.topic("clicks", partitions=2)
+    for minute in (0, 200, 400):
+        click(store, minute)
+    for minute in (1, 2, 3, 401):
+        click(store, minute, partition=1)
+    store.sql(HOURLY)
+    assert run(store)["hourly"]["late"] == 0
+    assert counts(store) == [(0, 4), (3, 1)]
+
+
+def test_a_record_of_an_idle_partition_is_late_for_a_closed_window(store: kafkalite.Store) -> None:
+    store.topic("clicks", partitions=2)
+    click(store, 0, 200)
+    store.sql(HOURLY)
+    run(store)
+    click(store, 1, partition=1)
+    assert run(store)["hourly"]["late"] == 1
+    assert counts(store) == [(0, 1)]
+
+
+def test_the_watermark_never_moves_back() -> None:
+    event_time = EventTime(Window(60, 60, 0))
+    event_time.stream_times_ms = {0: 500}
+    event_time.advance([])
+    event_time.advance([1])  # an idle partition has got a record
+    assert event_time.watermark_ms == 500
+
+
+def test_a_restarted_query_remembers_the_time_of_each_partition(store: kafkalite.Store) -> None:
+    store.topic("clicks", partitions=2)
+    click(store, 5)
+    click(store, 7, partition=1)
+    store.sql(HOURLY)
+    run(store)
+    click(store, 6)
+    run(store)
+    checkpoint = last_checkpoint(store, Catalog(store).queries["hourly"])
+    assert checkpoint is not None
+    assert checkpoint.stream_times_ms == {0: 6 * MINUTE_MS, 1: 7 * MINUTE_MS}
+
+
+# Unknown outcomes
+
+
+def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
+    open_store: Callable[..., kafkalite.Store], tmp_path: Path
+) -> None:
+    store = open_store(tmp_path / "shop.klite")
+    add(store, 1)
+    store.sql(f"CREATE {TOTALS}")
+    stall = contextlib.ExitStack()
+    with stall, pytest.raises(kafkalite.OutcomeUnknownError), Run(store, Catalog(store).queries["totals"], ()) as query:  # noqa: PT012
+        while query.lag:
+            query.step()
+        add(store, 2)
+        stall.enter_context(stalled_flushes())
+        query.step()
+    add(store, 4)
+    assert run(store)["totals"]["read"] == 3
+    assert [row["total"] for row in values(store, "totals")] == [1, 3, 7]
