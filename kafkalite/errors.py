@@ -350,7 +350,7 @@ class DeliveryError(KafkaliteError):
         failures: One (record, error) pair per failure.
     """
 
-    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, read the topic before you send again."
+    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, flush the store and read it first."
 
     def __init__(self, message: str, failures: tuple[tuple[Any, BaseException], ...] = ()) -> None:
         super().__init__(message)

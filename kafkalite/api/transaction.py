@@ -41,6 +41,7 @@ from kafkalite.errors import (
     ConfigError,
     ForkedError,
     KafkaliteError,
+    KafkaTimeoutError,
     OutcomeUnknownError,
     RecordTooLargeError,
     StoreBusyError,
@@ -738,8 +739,9 @@ class Transaction:
         elif is_refused or not any(isinstance(one, OutcomeUnknownError) for one in (failure, failure.__cause__)):
             self._abort(f"its commit failed: {failure}", failure)
         else:
+            reason = failure.__cause__ if isinstance(failure.__cause__, KafkaTimeoutError) else failure
             unknown = OutcomeUnknownError(
-                f"it is unknown whether the transaction was committed ({failure}): do not just send it again. With a "
+                f"it is unknown whether the transaction was committed ({reason}): do not just send it again. With a "
                 "group, keep iterating: it resumes at the right record. Without one, call store.flush(), and read the "
                 "topics first"
             )

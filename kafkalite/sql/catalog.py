@@ -20,6 +20,7 @@ import msgspec
 from kafkalite import (
     ClosedError,
     KafkaTimeoutError,
+    Producer,
     ProducerFencedError,
     Store,
     TopicSettingsError,
@@ -192,6 +193,7 @@ class Claim:
     def __init__(self, store: Store, name: str) -> None:
         self._name = name
         self._is_fenced = False
+        self._producer: Producer | None = None
         name = name.lower()
         previous, _holders[id(store), name] = _holders.get((id(store), name)), self
         if previous is not None:
@@ -208,6 +210,7 @@ class Claim:
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """Open a transaction. Raises `ProducerFencedError` if the claim was taken over."""
+        assert self._producer is not None
         try:
             with self._producer.transaction() as transaction:
                 self._check_not_fenced()
@@ -227,7 +230,8 @@ class Claim:
 
     def close(self) -> None:
         """Give up the claim."""
-        self._producer.close()
+        if self._producer is not None:  # otherwise it is being taken, or that has timed out
+            self._producer.close()
 
 
 _holders: Final[WeakValueDictionary[tuple[int, str], Claim]] = WeakValueDictionary()

@@ -315,6 +315,8 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
         add(store, 2)
         stall.enter_context(stalled_flushes())
         query.step()
+    with stalled_flushes(), pytest.raises(kafkalite.OutcomeUnknownError) as _keeps_the_claim_alive:
+        Run(store, Catalog(store).queries["totals"], ())
     add(store, 4)
     assert run(store)["totals"]["read"] == 3
     assert [row["total"] for row in values(store, "totals")] == [1, 3, 7]

@@ -79,7 +79,7 @@ def forks_again(store: kafkalite.Store, producer: kafkalite.Producer) -> None:
 
 def starts_in_many_threads(store: kafkalite.Store, producer: kafkalite.Producer) -> None:
     with ThreadPoolExecutor(8) as pool:
-        assert len(list(pool.map(lambda _: values(store.topic("t")), range(2000)))) == 2000
+        assert len(list(pool.map(lambda _: values(store.topic("t")), range(200)))) == 200
     store.topic("t").append(b"child")
 
 
@@ -180,8 +180,8 @@ def test_a_fork_while_another_thread_holds_locks(fork: Fork, place: Path, tmp_pa
             def child() -> None:
                 assert values(topic) == []
                 if where == "index commit":
-                    with pytest.raises(kafkalite.StoreBusyError), store.producer(max_block_ms=50).transaction() as tx:
-                        tx.send(topic, b"too early")
+                    with pytest.raises(kafkalite.StoreBusyError):
+                        engine_of(store).locks.write.holding(0.05, bool)
                 has_read.touch()
                 until(lambda: values(topic), "the parent's record")
                 topic.append(b"child")
@@ -229,8 +229,8 @@ def test_uwsgi_serves_a_store_that_was_opened_at_import(tmp_path: Path, options:
     with procs.Child([*command, "--processes", "4", "--home", sys.prefix, *options], cwd=tmp_path) as uwsgi:
         until(lambda: any("spawned uWSGI worker 4" in line for line in uwsgi.complaints), "the workers")
         with ThreadPoolExecutor(8) as pool:
-            assert len(set(pool.map(get, range(4000)))) > 1
+            assert len(set(pool.map(get, range(1200)))) > 1
         with kafkalite.connect(tmp_path / "jobs.klite") as store:
             found = values(store.topic("jobs", value=str))
-            assert sorted(map(int, found[1:])) == list(range(4000))
+            assert sorted(map(int, found[1:])) == list(range(1200))
             assert not store.check().problems

@@ -6,6 +6,7 @@ what they were doing. Meanwhile, against a model:
     a producer      a Kafka client commits and aborts transactions of numbered events
     two copiers     copy the events exactly once, one over kafka:// and one on the file
     two queries     count and sum them by window, likewise
+    a mirror        copies numbers from another store to the server
     a register      one thread overwrites a key with growing numbers, and another looks it up
 """
 
@@ -20,7 +21,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from functools import partialmethod
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
@@ -28,8 +29,10 @@ from unittest.mock import patch
 from confluent_kafka import KafkaException, Producer
 
 import kafkalite
+from kafkalite.mirror import mirror
 from kafkalite.remote import connection
-from kafkalite.sql import runner
+from kafkalite.sql.catalog import Catalog
+from kafkalite.sql.persistent import Run
 from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.forks import until
@@ -107,7 +110,7 @@ class Stalls:
         self._seed, self._path = seed, folder / "shop.klite"
         self._is_stalling = self._is_running = True
         self._committed: list[int] = []
-        self._written = self._acknowledged = 0
+        self._written = self._acknowledged = self._mirrored = 0
 
     def run(self, is_enough: Callable[[], bool]) -> None:
         """Inject stalls until `is_enough()`. Then let everything catch up, and compare it with the model."""
@@ -116,7 +119,7 @@ class Stalls:
             stack.callback(network.listening.close)
             stack.callback(network.listening.shutdown, socket.SHUT_RDWR)
             stack.enter_context(patch.object(connection, "MIN_TIMEOUT", TIMEOUT_S))
-            stack.enter_context(patch.object(runner, "RETRY_SECONDS", (0.0,)))
+            stack.enter_context(patch.object(mirror, "RETRY_SECONDS", 0.0))
             local = stack.enter_context(kafkalite.connect(self._path))
             self._create(local)
             server = stack.enter_context(procs.function(f"{__name__}:serve", str(self._path), network.bootstrap))
@@ -125,9 +128,10 @@ class Stalls:
             stores = {"local": local, "remote": stack.enter_context(kafkalite.connect(f"kafka://{network.bootstrap}"))}
             pool = stack.enter_context(ThreadPoolExecutor(8))
             stack.callback(self._stop)
-            for store in stores.values():
-                store.producer = partial(store.producer, max_block_ms=int(TIMEOUT_S * 1000))
+            impatient = partialmethod(kafkalite.Store.producer, max_block_ms=int(TIMEOUT_S * 1000))
+            stack.enter_context(patch.object(kafkalite.Store, "producer", impatient))
             writers = [pool.submit(self._produce, network.bootstrap), pool.submit(self._write, stores["remote"])]
+            writers.append(pool.submit(self._mirror, stores["remote"].location))
             readers = [pool.submit(self._look_up, stores["remote"])]
             for name, store in stores.items():
                 readers += [pool.submit(self._copy, store, name), pool.submit(self._query, store, name)]
@@ -170,11 +174,13 @@ class Stalls:
         self.counts["stalls"] += 1
         self.counts[f"stalls of {kind}"] += 1
 
-    def _try(self, name: str, work: Callable[[], object]) -> None:
+    def _try(self, name: str, work: Callable[[], object]) -> bool:
         try:
             work()
         except UNAVAILABLE as error:
             self.counts[f"{name}: {type(error).__name__}"] += 1
+            return False
+        return True
 
     # The clients
 
@@ -218,12 +224,29 @@ class Stalls:
 
     def _query(self, store: kafkalite.Store, name: str) -> None:
         def run() -> None:
-            with runner.Run(store, runner.Catalog(store).queries[f"{name}_windows"], ()) as query:
+            with Run(store, Catalog(store).queries[f"{name}_windows"], ()) as query:
                 while self._is_running:
                     query.step()
 
         while self._is_running:
             self._try(f"{name} query", run)
+
+    def _mirror(self, url: str) -> None:
+        def append_more(_: mirror.Status) -> None:
+            if not self._is_stalling:
+                mirroring.stop()
+            numbers.append(self._mirrored)
+            self._mirrored += 1
+
+        with kafkalite.connect(self._path.with_name("source.klite"), durability="none") as source:
+            numbers = source.topic("numbers", value=int)
+            mirroring = mirror.Mirror(source.location, url, progress=append_more)
+            while self._is_stalling:
+                try:
+                    mirroring.run()
+                except kafkalite.ProducerFencedError:  # by a claim of its own that the network has delayed
+                    self.counts["mirror: ProducerFencedError"] += 1
+            until(lambda: self._try("mirror", lambda: mirror.Mirror(source.location, url).run("end")), "the mirror")
 
     def _write(self, store: kafkalite.Store) -> None:
         def write() -> None:
@@ -243,7 +266,8 @@ class Stalls:
         while self._is_running:
             oldest = max(seen, self._acknowledged)
             record: Any = register.get("k")
-            assert oldest <= (seen := record.value) <= self._written
+            seen = record.value
+            assert oldest <= seen <= self._written
             self.counts["lookups"] += 1
             time.sleep(0.01)
 
@@ -270,6 +294,7 @@ class Stalls:
         for name in ("local_windows", "remote_windows"):
             rows = [{column: row[column] for column in ("start", "n", "total")} for row in values(name)]
             assert sorted(rows, key=lambda row: row["start"]) == self._closed_windows(), name
+        assert [one.value for one in store.topic("numbers", value=int).read()] == list(range(self._mirrored))
         register = [record.value for record in store.topic("register", key=str, value=int).read()]
         assert register == sorted(set(register))
-        self.counts.update(events=len(self._committed), windows=len(self._closed_windows()))
+        self.counts.update(events=len(self._committed), mirrored=self._mirrored, windows=len(self._closed_windows()))
