@@ -60,6 +60,14 @@ class Registered(msgspec.Struct):
     descriptor: str | None = None
     references: list[_Reference] | None = None
 
+    @classmethod
+    def check(cls, value: object) -> None:
+        """Raise `ValueError` unless decoded JSON has these fields."""
+        try:
+            msgspec.convert(value, cls)
+        except msgspec.ValidationError as error:
+            raise ValueError(str(error)) from None
+
 
 def entry(topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> T | None:
     """Decode the JSON of a record in one of kafkalite's own topics. A malformed one is logged, and is None."""

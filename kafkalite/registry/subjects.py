@@ -18,8 +18,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-import msgspec
-
 from kafkalite.formats.decoded import Registered
 from kafkalite.registry import schema
 from kafkalite.registry.api_error import SUBJECT_NOT_FOUND, VERSION_NOT_FOUND, ApiError
@@ -182,7 +180,7 @@ class Subjects:
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:
-    msgspec.convert(value, Registered)
+    Registered.check(value)
     fields = {name: value[name] for name in (*schema.FIELDS, schema.DESCRIPTOR) if value.get(name)}
     schema.references(fields)
     if fields.get("schemaType") == schema.AVRO:

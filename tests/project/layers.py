@@ -156,13 +156,13 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.disk": "as `os`",
         "api.export": "writes the result of a query, which is not a file of the store",
         "cli.configuration": "reads the configuration file",
+        "cli.console": "writes the page that gives the token to the browser",
         "cli.sql_shell": "creates the history file",
         "replication.secret": "reads the secret, a PEM file",
         "replication.etcd_process": "writes the certificate for etcd, and keeps its log",
     },
     "shutil": {
         "cli.sql_output": "reads the width of the terminal",
-        "storage.maintenance.backup": "removes what a killed backup left",
         "replication.copying": "removes a replaced store, and unfinished copies",
         "replication.etcd_process": "finds the program etcd, and rotates its log",
         "replication.secret": "finds the program openssl",
@@ -172,6 +172,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "replication.secret": "openssl needs the parts of a secret as files",
         "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.bench": "makes the store that it measures",
+        "cli.console": "a private directory for the page that gives the token to the browser",
         "storage.maintenance.check": "makes the index that it compares with the store's",
     },
     "socket": {
