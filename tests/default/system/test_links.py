@@ -75,9 +75,11 @@ def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) ->
         store.topic("t").append(b"x")
     shutil.copytree(template, home)
     for name in names_of(resolve(path)):
-        for action in (use, kafkalite.vacuum, damage_and_repair):
+        for action, is_trusted in ((use, True), (use, False), (kafkalite.vacuum, False), (damage_and_repair, False)):
             shutil.rmtree(home)
             shutil.copytree(template, home)
+            if is_trusted:  # the index of a copy is rebuilt
+                kafkalite.connect(path).close()
             name.parent.mkdir(parents=True, exist_ok=True)
             name.unlink(missing_ok=True)
             PLANTS[plant](name, outside)
