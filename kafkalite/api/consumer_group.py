@@ -74,7 +74,8 @@ POLL: Final = "poll"
 ANY_REQUESTER: Final = "anybody"
 """The requester after an error was raised: any later request confirms the record, even from a new loop."""
 REWIND_SECONDS: Final = 1.0
-"""The timeout of the first attempt to rewind. It doubles with each further one."""
+MAX_REWIND_SECONDS: Final = 15.0
+"""The timeout of an attempt to rewind doubles up to this. A poll's own timeout may be too short for a slow disk."""
 REWIND_BACKOFF_SECONDS: Final = 0.1
 _UNAVAILABLE: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
 _ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
@@ -704,11 +705,11 @@ class ConsumerGroup(Generic[K, V]):
         while not self._stops:
             lifecycle.before_waiting()
             try:
-                self._rewind(min(self._rewind_seconds, deadline.left()))
+                self._rewind(self._rewind_seconds)
             except KafkaTimeoutError as error:
                 if self._rewind_seconds == REWIND_SECONDS:
                     log().warning("%s", str(error))
-                self._rewind_seconds = min(2 * self._rewind_seconds, DEFAULT_TIMEOUT)
+                self._rewind_seconds = min(2 * self._rewind_seconds, MAX_REWIND_SECONDS)
             else:
                 return True
             if deadline.passed():

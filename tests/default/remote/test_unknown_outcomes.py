@@ -1,5 +1,6 @@
 """A commit that timed out may still be stored. Nothing continues until the store has settled it."""
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -9,6 +10,7 @@ import confluent_kafka
 import pytest
 
 import kafkalite
+import kafkalite.aio
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, TopicPartition
 from kafkalite.backend import Commit
 from kafkalite.remote import member as member_module
@@ -108,6 +110,24 @@ def test_a_local_transaction_that_timed_out_is_applied_once(store: kafkalite.Sto
     with member(store) as group:
         book(store, group, stalled_flushes, failing)
     assert booked(store) == PAYMENTS
+
+
+def test_a_task_that_waits_for_a_rewind_can_be_canceled(store: kafkalite.Store) -> None:
+    async def main() -> None:
+        async with (
+            await kafkalite.aio.connect(store.location) as opened,
+            opened.consumer_group("books", "payments", enable_auto_commit=False) as group,
+        ):
+            await group.poll(max_records=1, timeout=TIMEOUT)
+            with stalled_flushes():
+                with pytest.raises(OutcomeUnknownError):
+                    async with opened.transaction(group) as transaction:
+                        await transaction.send("booked", b"10")
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(group.poll(timeout=None), 0.01)
+            assert [record.offset for record in await group.poll(timeout=TIMEOUT)] == [1, 2]
+
+    asyncio.run(main())
 
 
 @pytest.mark.slow
