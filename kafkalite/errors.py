@@ -350,7 +350,7 @@ class DeliveryError(KafkaliteError):
         failures: One (record, error) pair per failure.
     """
 
-    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, read the topic before you send again."
+    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, flush the store and read it first."
 
     def __init__(self, message: str, failures: tuple[tuple[Any, BaseException], ...] = ()) -> None:
         super().__init__(message)
@@ -362,7 +362,7 @@ class OutcomeUnknownError(KafkaliteError):
 
     retriable = True
     code = 7
-    fix = "Read the topic before you append again. A producer retries automatically, without duplicates."
+    fix = "Call store.flush(), and read the topic before you append again. A producer retries without duplicates."
 
 
 class KafkaTimeoutError(KafkaliteError, TimeoutError):

@@ -18,8 +18,10 @@ MAX_VALUES_PER_BYTE: Final = 16
 MAX_LARGE_VALUES: Final = 1 << 18
 MAX_LARGE_VALUES_PER_BYTE: Final = 2
 """A second limit of the same form, which is the lower one for large data."""
+MAX_NAME_CHARACTERS: Final = 1 << 22
+"""The namespaces of all types in a schema together. A parser copies a namespace into each name that it applies to."""
 CHARACTERS_PER_VALUE: Final = 64
-"""Names and defaults come from the schema, so the data can repeat them at no cost. This many count as one value."""
+"""Names come from the schema, so the data can repeat them at no cost. This many count as one value."""
 
 
 class Allowance:
@@ -57,6 +59,14 @@ class Registered(msgspec.Struct):
     kind: str | None = msgspec.field(default=None, name="schemaType")
     descriptor: str | None = None
     references: list[_Reference] | None = None
+
+    @classmethod
+    def check(cls, value: object) -> None:
+        """Raise `ValueError` unless decoded JSON has these fields."""
+        try:
+            msgspec.convert(value, cls)
+        except msgspec.ValidationError as error:
+            raise ValueError(str(error)) from None
 
 
 def entry(topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> T | None:
