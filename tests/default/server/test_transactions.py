@@ -415,7 +415,7 @@ def test_a_transaction_that_begins_behind_unpublished_records_does_not_show_them
     topic.append(b"a")
     assert Producer(client, 1).add() == 0
     engine = server._broker.engine
-    ends = [engine.read(server._broker.transactions.stable_end, TopicPartition("out", 0), end) for end in (0, 1, 2)]
+    ends = [engine.read(server._broker.transactions.stable_end, engine.topic("out"), 0, end) for end in (0, 1, 2)]
     assert ends == [0, 1, 1]
 
 
