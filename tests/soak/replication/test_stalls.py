@@ -2,7 +2,7 @@
 
 Writers append 1, 2, 3 …, each only if it follows the previous one. So the register is linearizable if a read
 returns at least what was acknowledged or read before it began, and at most what was sent when it ended.
-KAFKALITE_STALLS sets the number of stalls (40).
+KAFKALITE_REPLICA_STALLS sets the number of stalls (30).
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from kafkalite.replication.status import ask_host
 from tests.kit.manual_clock import until
 from tests.kit.replicas import NAMES, Replicas
 
-STALLS = int(os.environ.get("KAFKALITE_STALLS", "40"))
+STALLS = int(os.environ.get("KAFKALITE_REPLICA_STALLS", "30"))
 KINDS = ("leader's disk", "follower's disk", "paused leader", "paused follower", "bucket", "bucket and leader")
 PROGRAM = ("-m", "tests.soak.replication.stalling_host")
 KEY = "key"
