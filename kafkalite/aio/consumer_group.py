@@ -65,7 +65,7 @@ class ConsumerGroup(Generic[K, V]):
     ) -> None:
         self._context = context
         self._loop: asyncio.AbstractEventLoop | None = None
-        assigned, revoked, lost = (None if one is None else self._caller(one) for one in callbacks)
+        assigned, revoked, lost = (self._caller(one) if callable(one) else one for one in callbacks)
         self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
             context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
         )

@@ -154,12 +154,12 @@ class ServerShareMember:
         while not is_stopping():
             lifecycle.before_waiting()
             is_ready, is_finished = self._wait_once(ends, deadline)
-            if sleep is not None:
-                sleep((), bool, Deadline(0))  # lets asyncio notice a canceled task
             if is_ready:
                 break
             if is_finished or deadline.passed():
                 return False
+            if sleep is not None:
+                sleep((), bool, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
     def _wait_once(self, ends: ShareEnds, deadline: Deadline) -> tuple[bool, bool]:

@@ -2,19 +2,25 @@
 
 A test takes `store`, which is empty. `@over(clusters="reason")` excludes a target, and says why. Apache Kafka and three
 replicas take seconds to start, so they run only with `--full`.
+
+A test that takes `store` or `connect` runs once for each API: the blocking one, and asyncio through `tests.kit.awaiting`.
+`@blocking_only("reason")` excludes asyncio. Without `--full`, asyncio runs only on a file, and counts as `slow`.
 """
 
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import kafkalite
+from kafkalite import aio
 from tests.default.contract.kit import TARGETS, case
 from tests.kit.apache_kafka import apache_kafka
+from tests.kit.awaiting import running_loop
 
 SUPER_USERS = "User:ANONYMOUS;User:admin"
 AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -68,11 +74,28 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
                     store.delete_group(group.group_id)
 
 
-@pytest.fixture
-def store(target: str, open_store: OpenStore) -> Iterator[kafkalite.Store]:
-    """A new store at the target. A store of kafkalite is checked at the end."""
-    if not target.startswith("kafka://"):
-        yield open_store(target)
+def pytest_itemcollected(item: pytest.Item) -> None:
+    chosen = item.callspec.params if isinstance(item, pytest.Function) and hasattr(item, "callspec") else {}
+    if chosen.get("connect") == "asyncio":
+        item.add_marker(pytest.mark.real_time)
+        is_sampled = chosen.get("target") == "file" and item.path.parent == Path(__file__).parent
+        item.add_marker(pytest.mark.slow if is_sampled else pytest.mark.full)
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def connect(request: pytest.FixtureRequest) -> Iterator[OpenStore]:
+    """`connect` of one API. With asyncio, it returns an adapter that is used like a blocking store."""
+    if request.param == "blocking":
+        yield kafkalite.connect
         return
-    with kafkalite.connect(target) as found:
+    with running_loop() as loop:
+        yield partial(loop.call, aio.connect)
+
+
+@pytest.fixture
+def store(target: str, connect: OpenStore) -> Iterator[kafkalite.Store]:
+    """A new store at the target. A store of kafkalite is checked at the end."""
+    with connect(target) as found:
         yield found
+        if not target.startswith("kafka://"):
+            assert (report := found.check()).ok, report

@@ -23,6 +23,11 @@ def only(*names: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("target", [case(name) for name in names], indirect=True)
 
 
+def blocking_only(_reason: str) -> pytest.MarkDecorator:
+    """Run a test without asyncio, and say why."""
+    return pytest.mark.parametrize("connect", ["blocking"], indirect=True)
+
+
 def case(name: str) -> object:
     """Return a target as a parameter."""
     marks = [pytest.mark.full] if name in ("replicated", "kafka") else []

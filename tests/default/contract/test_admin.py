@@ -94,7 +94,8 @@ def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
     orders.append_many([{"item": item, "count": count} for item, count in (("tea", 1), ("jam", 2), ("tea", 4))])
     rows = store.sql("SELECT item, sum(count) FROM orders GROUP BY item ORDER BY item")
     assert [tuple(row) for row in rows] == [("jam", 2), ("tea", 5)]
-    assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
+    if isinstance(orders, kafkalite.Topic):  # asyncio has no `to_arrow`
+        assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
 
 
 @pytest.mark.matrix  # tests/system/sql/test_network.py covers a served store

@@ -1,11 +1,10 @@
-"""The API for asyncio, as a web application uses it."""
+"""What only asyncio has: concurrent tasks, and cancellation."""
 
 import asyncio
-from datetime import timedelta
 
 import pytest
 
-from kafkalite import ConfigError, OffsetConflictError, UnknownPartitionError, aio
+from kafkalite import OffsetConflictError, aio
 from tests.default.contract.kit import over
 
 pytestmark = pytest.mark.real_time
@@ -54,33 +53,5 @@ def test_tasks_produce_and_consume_in_order(target: str) -> None:
                 waiting.cancel()
                 await topic.append(b"later")
                 assert [record.value for record in await group.poll(timeout=60)] == [b"later"]
-
-    asyncio.run(main())
-
-
-def test_invalid_arguments_raise_as_in_blocking_code(target: str) -> None:
-    async def main() -> None:
-        async with aio.connect(target) as store:
-            topic = await store.topic("t")
-            with pytest.raises(UnknownPartitionError):
-                await topic.append(b"x", partition=1)
-            with pytest.raises(ConfigError):
-                topic.tail(-1)
-            with pytest.raises(ConfigError):
-                store.producer(transactional_id="")
-            assert await topic.end_offsets() == {0: 0}
-
-    asyncio.run(main())
-
-
-def test_tasks_describe_brokers_settings_and_offsets(target: str) -> None:
-    async def main() -> None:
-        async with aio.connect(target) as store:
-            topic = await store.topic("t", retention_bytes=5000)
-            await topic.append(b"old", timestamp_ms=1000)
-            await topic.append(b"new")
-            assert await topic.offsets_for_time(timedelta(hours=1)) == {0: 1}
-            assert ("retention.bytes", "5000", "-1") in [one[:3] for one in await topic.describe_settings()]
-            assert bool(await store.brokers()) == target.startswith("kafka://")
 
     asyncio.run(main())

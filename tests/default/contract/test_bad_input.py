@@ -1,7 +1,7 @@
 """An invalid argument raises the same error on every backend, and changes nothing."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import Any
 
@@ -29,6 +29,7 @@ from kafkalite import (
     UnknownTopicError,
 )
 from tests.default.contract.kit import contents, over
+from tests.kit.awaiting import started
 from tests.kit.table import check_each
 
 FIRST = TopicPartition("t", 0)
@@ -178,20 +179,22 @@ WRITES = [
 
 
 @pytest.fixture
-def names(store: kafkalite.Store, open_store: Callable[..., kafkalite.Store]) -> dict[str, Any]:
+def names(store: kafkalite.Store, connect: Callable[..., kafkalite.Store]) -> Iterator[dict[str, Any]]:
     """The objects that the calls use."""
     topic = store.topic("t", partitions=2)
     for value in (b"a", b"b", b"c"):
         topic.append(value, partition=0)
-    compacted, foreign = store.topic("compacted", cleanup_policy="compact"), open_store(":memory:").topic("t")
+    compacted = store.topic("compacted", cleanup_policy="compact")
     naive = datetime(2026, 1, 1)  # noqa: DTZ001
-    return {"Acl": Acl, "GroupMetadata": GroupMetadata, "TopicPartition": TopicPartition, "FIRST": FIRST, **locals()}
+    with connect(":memory:") as other:
+        foreign = other.topic("t")
+        yield {"Acl": Acl, "GroupMetadata": GroupMetadata, "TopicPartition": TopicPartition, "FIRST": FIRST, **locals()}
 
 
 def check_refused(cases: list[Case], names: dict[str, Any]) -> None:
     def check(case: Case) -> None:
         with pytest.raises(kafkalite.KafkaliteError) as raised:
-            eval(case[0], names)
+            started(eval(case[0], names))
         assert type(raised.value) is case[1], raised.value
 
     check_each(cases, check)
@@ -223,7 +226,7 @@ def test_calls_on_a_group(store: kafkalite.Store, names: dict[str, Any]) -> None
 @over(memory="nobody else can open a private store")
 def test_a_read_only_handle_refuses_every_write(store: kafkalite.Store, target: str, names: dict[str, Any]) -> None:
     before = contents(store)
-    with kafkalite.connect(target, read_only=True) as reader:
+    with names["connect"](target, read_only=True) as reader:
         handles = {"store": reader, "topic": reader.topic("t")}
         check_refused([(call, StorePermissionError) for call in WRITES], names | handles)
     reads = [

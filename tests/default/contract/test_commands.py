@@ -12,11 +12,12 @@ import kafkalite
 from kafkalite.cli import cli
 from kafkalite.metrics import StoreCollector
 from kafkalite.registry import Registry
-from tests.default.contract.kit import over
+from tests.default.contract.kit import blocking_only, over
 from tests.kit.manual_clock import until
 
 pytestmark = [
     over(memory="no command can name a store inside of another process"),
+    blocking_only("the command line has one API"),
     pytest.mark.usefixtures("store"),
 ]
 

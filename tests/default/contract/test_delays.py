@@ -1,6 +1,5 @@
 """Delayed delivery: the same on every target, except that Apache Kafka refuses it."""
 
-import asyncio
 import math
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -8,7 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, OffsetConflictError, Store, Topic, UnsupportedError, aio
+from kafkalite import ConfigError, OffsetConflictError, Store, Topic, UnsupportedError
 from kafkalite.system import clock
 from tests.default.contract.kit import CLUSTERS, only, over
 from tests.kit.manual_clock import until
@@ -106,26 +105,6 @@ def test_a_long_schedule_is_listed_in_order(jobs: Topic[str, str]) -> None:
     values = [str(number) for number in range(1500)]
     jobs.append_many(values, partition=1, deliver_at=LATER)
     assert [one.value for one in jobs.scheduled()] == values
-
-
-@not_on_kafka
-@pytest.mark.real_time
-def test_tasks_schedule_and_list(target: str) -> None:
-    async def main() -> None:
-        async with aio.connect(target) as store, store.producer() as producer:
-            jobs = await store.topic("jobs", value=str)
-            await jobs.append("a", deliver_at=LATER)
-            await jobs.append_many("b", deliver_at=LATER)
-            assert (await producer.send(jobs, "c", deliver_at=LATER)).offset == -1
-            await producer.send_many(jobs, "d", deliver_at=LATER)
-            async with store.transaction() as transaction:
-                await transaction.send(jobs, "e", deliver_at=LATER)
-                await transaction.send_many(jobs, "f", deliver_at=LATER)
-            assert ([one.value async for one in jobs.scheduled()], await jobs.scheduled_count()) == ([*"abcdef"], 6)
-            await jobs.append("soon", delay=SOON)
-            assert (await anext(jobs.read(until=None))).value == "soon"
-
-    asyncio.run(main())
 
 
 def test_invalid_times_are_refused(jobs: Topic[str, str]) -> None:

@@ -8,6 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import GroupMetadata, OffsetConflictError, TopicPartition, TopicSettingsError, UnsupportedError
 from tests.default.contract.kit import CLUSTERS, contents, only, over
+from tests.kit.awaiting import started
 from tests.kit.table import check_each
 
 needs_kafkalite = over(clusters="Kafka has no conditional appends and no key index")
@@ -87,7 +88,7 @@ def test_lookups_need_the_key_index(store: kafkalite.Store) -> None:
     topic.append(b"1", key=b"k")
     for call in (partial(topic.get, b"k"), topic.items, partial(topic.append, b"2", key=b"k", expected_key_offset=0)):
         with pytest.raises(TopicSettingsError, match="key_index=True"):
-            call()
+            started(call())
     topic.alter(key_index=True)
     assert [record.value for record in topic.items()] == [b"1"]
 

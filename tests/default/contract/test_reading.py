@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import ConfigError, DeserializationError, OffsetOutOfRangeError, Record
+from tests.default.contract.kit import blocking_only
 from tests.default.local.read.waiting import on_wait
 
 
@@ -106,6 +107,7 @@ def test_an_undecodable_record_raises_in_its_place(store: kafkalite.Store) -> No
     assert next(records, None) is None
 
 
+@blocking_only("an event loop does not wait through the hook")
 def test_following_gets_what_comes_later(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
     topic.append("before")

@@ -13,6 +13,7 @@ from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, Unkno
 from tests.conftest import OpenStore
 from tests.default.contract.kit import CLUSTERS, only, over
 from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
+from tests.kit.awaiting import started
 
 PATIENCE = 60
 not_on_kafka = over(clusters="refused: see test_kafka_refuses_what_its_share_consumer_cannot_do")
@@ -37,6 +38,13 @@ def jobs(store: Store) -> Topic[bytes, int]:
     topic = store.topic("jobs", value=int)
     topic.append_many(range(6))
     return topic
+
+
+@pytest.fixture
+def foreign(connect: OpenStore) -> Iterator[Topic[Any, Any]]:
+    """A topic of another store."""
+    with connect(":memory:") as other:
+        yield other.topic("other")
 
 
 def deliveries(records: Any) -> list[tuple[int, int]]:
@@ -155,8 +163,7 @@ def test_a_deleted_topic_and_a_consumer_groups_id_are_errors(store: Store, jobs:
             group.poll(timeout=0)
 
 
-def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, open_store: OpenStore) -> None:
-    foreign = open_store(":memory:").topic("other")
+def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, foreign: Topic[Any, Any]) -> None:
     arguments: dict[str, Any]
     for arguments, error in (
         ({"group_id": ""}, InvalidGroupIdError),
@@ -172,7 +179,7 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, ope
         ({"acquire_timeout_ms": 0.5}, ConfigError),
     ):
         with pytest.raises(error):
-            store.share_group(**{"group_id": name, "topics": jobs} | arguments)
+            store.share_group(**{"group_id": name, "topics": jobs} | arguments).__enter__()
     with store.share_group(name, jobs) as entered:
         group: Any = entered
         [record] = group.poll(1, timeout=PATIENCE)
@@ -184,8 +191,9 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, ope
             lambda: group.records(max_records=0),
             lambda: group.release(record, delay=-1),
             lambda: group.accept(record.offset),
-            lambda: group.run(print, workers=0),
         ]
+        if isinstance(group, kafkalite.ShareGroup):  # asyncio has no `run`
+            calls.append(lambda: group.run(print, workers=0))
         for call in calls:
             with pytest.raises(ConfigError, match="is not valid"):
                 call()
@@ -197,18 +205,19 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
     settings: dict[str, Any]
     for settings in ({"dead_letter": store.topic("dead")}, {"max_delivery_count": 3}, {"acquire_timeout_ms": 20_000}):
         with pytest.raises(UnsupportedError, match=next(iter(settings))):
-            store.share_group(name, jobs, **settings)
-    with pytest.raises(UnsupportedError, match="run"):
-        store.share_group(name, jobs).run(print)
+            store.share_group(name, jobs, **settings).__enter__()
+    if isinstance(store, Store):  # asyncio has no `run`
+        with pytest.raises(UnsupportedError, match="run"):
+            store.share_group(name, jobs).run(print)
     with store.share_group(name, jobs) as group:
         [record] = group.poll(1, timeout=PATIENCE)
         for call in (group.records, group.lag, group.describe, lambda: group.release(record, delay=1)):
             with pytest.raises(UnsupportedError):
-                call()
+                started(call())
         group.accept(record)
 
 
-def test_asyncio(target: str, name: str) -> None:
+def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: str) -> None:
     async def main() -> None:
         async with aio.connect(target) as store:
             jobs = await store.topic("jobs", value=int)
@@ -224,5 +233,6 @@ def test_asyncio(target: str, name: str) -> None:
                 again = [one async for one in group.records(None, max_records=1, timeout=PATIENCE)]
                 assert deliveries([record, *again]) == [(7, 1), (7, 2)]
                 await group.commit()
+                assert await asyncio.wait_for(group.poll(timeout=0.01), PATIENCE) == []
 
     asyncio.run(main())

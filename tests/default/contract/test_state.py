@@ -22,7 +22,7 @@ from kafkalite import (
     UnsupportedError,
     aio,
 )
-from tests.default.contract.kit import CLUSTERS, only, over
+from tests.default.contract.kit import CLUSTERS, blocking_only, only, over
 from tests.kit.manual_clock import ManualClock
 
 Table = kafkalite.Topic[str, int | None]
@@ -201,6 +201,7 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str, chan
 
 
 @only("file")
+@blocking_only("it needs the manual clock")
 def test_compaction_neither_causes_nor_hides_a_conflict(store: kafkalite.Store, manual_clock: ManualClock) -> None:
     table = table_of(store, cleanup_policy="compact", delete_retention_ms=0)
 

@@ -14,6 +14,7 @@ from kafkalite import (
     UnknownPartitionError,
     UnknownTopicError,
 )
+from tests.default.contract.kit import blocking_only
 from tests.kit.manual_clock import until
 
 
@@ -90,6 +91,7 @@ def test_removed_records_are_gone_for_everybody(store: kafkalite.Store) -> None:
     assert orders.beginning_offsets() == {0: 2}
 
 
+@blocking_only("asyncio has classes of its own")
 def test_a_program_finds_the_same_classes_everywhere(store: kafkalite.Store) -> None:
     orders: kafkalite.Topic[bytes, Order] = store.topic("orders", value=Order)
     assert isinstance(store, kafkalite.Store)

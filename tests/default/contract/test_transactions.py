@@ -3,8 +3,8 @@
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, ProducerFencedError, TransactionStateError, aio
-from tests.default.aio.kit import in_loop
+from kafkalite import ConfigError, ProducerFencedError, TransactionStateError
+from tests.conftest import OpenStore
 from tests.default.contract.kit import over
 
 Names = kafkalite.Topic[bytes, str]
@@ -72,9 +72,9 @@ def test_a_groups_offsets_are_committed_with_the_records(store: kafkalite.Store)
 
 
 @over(memory="nobody else can open a private store")
-def test_a_new_producer_of_a_name_fences_the_old_one(store: kafkalite.Store, target: str) -> None:
+def test_a_new_producer_of_a_name_fences_the_old_one(store: kafkalite.Store, connect: OpenStore, target: str) -> None:
     topic = store.topic("t", value=str)
-    with store.producer(transactional_id="name") as old, kafkalite.connect(target) as other:
+    with store.producer(transactional_id="name") as old, connect(target) as other:
         with pytest.raises(TransactionStateError, match="in transactions only"):
             old.send(topic, "x")
         with old.transaction() as transaction:
@@ -95,25 +95,3 @@ def test_a_group_that_commits_itself_is_refused(store: kafkalite.Store) -> None:
         store.transaction(group),
     ):
         pass
-
-
-@in_loop
-async def test_tasks_commit_records_and_offsets_together(target: str) -> None:
-    async with aio.connect(target) as store:
-        source, copies = await store.topic("source", value=str), await store.topic("copies", value=str)
-        async with (
-            store.producer() as producer,
-            store.consumer_group("g", source, enable_auto_commit=False) as group,
-        ):
-            await producer.send_many(source, "ab")
-            async with producer.transaction(group) as transaction:
-                async for record in group.records():
-                    sent = await transaction.send(copies, record.value)
-            assert sent.result().offset == 1
-            with pytest.raises(ZeroDivisionError):  # noqa: PT012
-                async with store.transaction() as transaction:
-                    await transaction.send_many(copies, "xyz")
-                    _ = 1 / 0
-        assert [record.value async for record in copies.read()] == ["a", "b"]
-        async with store.consumer_group("g", source) as group:
-            assert [record.value async for record in group.records()] == []

@@ -1,5 +1,5 @@
 """The fixtures of `tests/default/contract`."""
 
-from tests.default.contract.conftest import broker, replicated, store, target
+from tests.default.contract.conftest import broker, connect, pytest_itemcollected, replicated, store, target
 
-__all__ = ["broker", "replicated", "store", "target"]
+__all__ = ["broker", "connect", "pytest_itemcollected", "replicated", "store", "target"]

@@ -16,13 +16,14 @@ import kafkalite
 from kafkalite.api.workers import pool
 from kafkalite.api.workers.messages import MAX_KILLS
 from tests.default.api.workers.test_pool import fill
-from tests.default.contract.kit import over
+from tests.default.contract.kit import blocking_only, over
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL
 from tests.system.api.workers import scripted_handlers as handlers
 from tests.system.api.workers.test_async_and_lifespan import both_kinds, letters, run
 from tests.system.api.workers.worker_handlers import DIRECTORY, events, values
 
+pytestmark = blocking_only("asyncio has no `run`")
 everywhere = over(memory="same as a directory")
 not_on_clusters = over(clusters="share groups have no pools there", memory="same as a directory")
 both_handlers = pytest.mark.parametrize("handler", [handlers.blocking, handlers.concurrent], ids=["plain", "async"])

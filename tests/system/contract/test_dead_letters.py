@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import kafkalite
-from tests.default.contract.kit import only
+from tests.default.contract.kit import blocking_only, only
 
+pytestmark = blocking_only("`resend` takes a blocking store")
 SOURCE = [("trace", b"7"), ("_dlq.errors.topic", b"orders")]
 
 

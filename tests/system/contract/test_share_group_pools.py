@@ -5,12 +5,15 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.default.contract.kit import over
+from tests.default.contract.kit import blocking_only, over
 from tests.system.api.workers import worker_handlers as handlers
 from tests.system.api.workers.test_pool import headers
 from tests.system.api.workers.worker_handlers import values
 
-pytestmark = over(clusters="the share consumer cannot renew locks, so run() is refused", memory="same as a directory")
+pytestmark = [
+    over(clusters="the share consumer cannot renew locks, so run() is refused", memory="same as a directory"),
+    blocking_only("asyncio has no `run`"),
+]
 
 
 @pytest.fixture(autouse=True)

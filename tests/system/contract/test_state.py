@@ -8,11 +8,12 @@ from typing import Any
 
 import kafkalite
 from kafkalite import FencedMemberError, OffsetConflictError
-from tests.default.contract.kit import over
+from tests.default.contract.kit import blocking_only, over
 from tests.default.contract.test_state import PAGES, as_dict, increment, table_of
 from tests.kit import procs
 from tests.kit.manual_clock import until
 
+pytestmark = blocking_only("the processes use the blocking API")
 WORKERS = 3
 KILLS = 5
 

@@ -8,10 +8,13 @@ import pytest
 
 import kafkalite
 from tests.default.api.workers.test_pool import fill
+from tests.default.contract.kit import blocking_only
 from tests.kit.manual_clock import until
 from tests.system.api.workers import worker_handlers as handlers
 from tests.system.api.workers.test_pool import headers
 from tests.system.api.workers.worker_handlers import events, values
+
+pytestmark = blocking_only("asyncio has no `run`")
 
 
 @pytest.fixture
