@@ -126,6 +126,12 @@ class Commit(Operation):
         return range(self.offsets[index], self.offsets[index] + self.appends[index].batch.count)
 
 
+class LetterCommit(Commit):
+    """A dead letter with its group's offset. The limits on a user's records do not apply (`storage.dead_letter`)."""
+
+    is_local_producer = is_limited = False
+
+
 class Writer(Protocol):
     """Commits for one producer, or for the appends and transactions of a store handle.
 
@@ -365,6 +371,10 @@ class ShareConfig(NamedTuple):
     max_delivery_count: int
     acquire_timeout_ms: int
     dead_letter: TopicState | None
+
+    def retention_ms(self, topic: str) -> float:
+        """Return the retention of one of the member's topics."""
+        return next((one.topic.retention_ms for one in self.sources if one.topic.name == topic), float("inf"))
 
 
 class AcquiredBatch(NamedTuple):

@@ -439,6 +439,15 @@ def missing_extra(feature: str, extra: str, error: ImportError) -> str:
     return f"{feature} requires the '{extra}' extra ({error}): run pip install '.[{extra}]' in your kafkalite checkout"
 
 
+def text_of(what: object, max_length: int = 4096) -> str:
+    """Return the text of a user's exception so that it can be stored: shortened, and without lone surrogates."""
+    try:
+        text = str(what)[: max_length + 1].encode(errors="backslashreplace").decode()
+    except Exception:  # noqa: BLE001  (`__str__` is the user's code too)
+        return ""
+    return text if len(text) <= max_length else text[: max_length - 1] + "…"
+
+
 @contextlib.contextmanager
 def noted_on(error: BaseException | None, what: str) -> Iterator[None]:
     """Run cleanup code for a block that may already have raised `error`.

@@ -93,7 +93,8 @@ class ConsumerGroup(Generic[K, V]):
 
         Raises:
             UnknownTopicError: A subscribed topic or the dead letter topic does not exist.
-            ConfigError: The group subscribes to its own dead letter topic.
+            ConfigError: The group subscribes to its own dead letter topic, or that topic is compacted or has a lower
+                `max_message_bytes` than one that the group reads.
             FencedMemberError: The member was fenced while joining.
             UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
                 with this assignor.

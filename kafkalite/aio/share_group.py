@@ -200,10 +200,11 @@ class ShareGroup(Generic[K, V]):
         Args:
             record: An in-flight record of this member.
             delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
-                restarts, and holds up no other record.
+                restarts, and holds up no other record. If retention would remove the record first, it goes to the dead
+                letter topic now, if there is one.
 
         Raises:
-            ConfigError: An argument is not valid.
+            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """

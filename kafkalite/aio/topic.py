@@ -252,7 +252,7 @@ class Topic(Generic[K, V]):
         self._use_to_write()
         arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
         commit = await self._context.encode(partial(self._sync._many, *arguments, delay, deliver_at))
-        if commit.appends:
+        if commit.appends or commit.expectations:
             await self._commit(commit)
         return self._sync._ranges(commit)
 

@@ -29,6 +29,7 @@ from kafkalite.backend import (
     Source,
 )
 from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError
+from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.log import log
 from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import background, clock, lifecycle
@@ -213,6 +214,8 @@ class Acquisitions:
 
     def _add_pending(self, item: Item, kind: AcknowledgeType, delay_ms: int = 0, message: str | None = None) -> None:
         """Queue an acknowledgement, merged with the previous one if possible. The caller holds `_lock`."""
+        if item.error is not None and kind is AcknowledgeType.REJECT:
+            message = undecodable(item.error)
         offset, pending = item.record.offset, self._pending.setdefault(item.partition, [])
         if pending and message is None and pending[-1][1:] == (offset - 1, kind, delay_ms, None):
             pending[-1] = _new(Acknowledgement, (pending[-1][0], offset, kind, delay_ms, None))

@@ -29,7 +29,7 @@ from kafkalite.api.in_flight import Ending, InFlight, InFlightBatch
 from kafkalite.api.retries import Backoff
 from kafkalite.api.subscription import CHOICES, check_topics
 from kafkalite.api.topic import Topic
-from kafkalite.backend import Commit, Fetched, Member, MemberConfig, MemberOffsets, Subscription
+from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -43,6 +43,7 @@ from kafkalite.errors import (
     TransactionStateError,
     noted_on,
 )
+from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
@@ -147,7 +148,8 @@ class ConsumerGroup(Generic[K, V]):
 
         Raises:
             UnknownTopicError: A subscribed topic or the dead letter topic does not exist.
-            ConfigError: The group subscribes to its own dead letter topic.
+            ConfigError: The group subscribes to its own dead letter topic, or that topic is compacted or has a lower
+                `max_message_bytes` than one that the group reads.
             FencedMemberError: The member was fenced while joining.
             UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
                 with this assignor.
@@ -156,7 +158,7 @@ class ConsumerGroup(Generic[K, V]):
             if self._member is not None:
                 return
             self._stops = False
-            check_topics(self._backend, self._subscription, self.settings["dead_letter"])
+            check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
             wanted = self.group_id, self._subscription, self.settings, _Listener(self), self._wait, self._is_worker
             self._member = member = self._backend.member(MemberConfig(*wanted))
             try:
@@ -373,8 +375,8 @@ class ConsumerGroup(Generic[K, V]):
         self._in_flight = InFlightBatch(partition, fetched)
         if policy == "dead_letter":
             try:
-                self._send_dead_letter(partition, fetched, f"cannot be decoded: {text}", 0)
-            except RecordTooLargeError as too_large:
+                self._send_dead_letter(partition, fetched, undecodable(error), 0)
+            except RecordTooLargeError as too_large:  # on Apache Kafka
                 policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
             except BaseException as failure:
                 self._settle(confirms=False)
@@ -395,13 +397,8 @@ class ConsumerGroup(Generic[K, V]):
         target = TopicEncoder(
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
-        commit = Commit(
-            [
-                dead_letter_append(
-                    target, (source.topic.name, number), columns, 0, self.group_id, tries, why, is_limited=True
-                )
-            ]
-        )
+        letter = dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)
+        commit = LetterCommit([letter])
         commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
         self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
         member.record_commit(commit.member_offsets.offsets)

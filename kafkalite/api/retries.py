@@ -5,13 +5,20 @@ import random
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, timedelta
-from typing import Final
+from typing import Any, Final
 
 from kafkalite.backend import MAX_DELAY_MS
 from kafkalite.errors import ConfigError
+from kafkalite.model import Record
 from kafkalite.system import clock
 
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
+EXPIRES: Final = "the topic's retention would remove it before its next attempt"
+
+
+def expires_within(seconds: float, record: Record[Any, Any], retention_ms: float) -> bool:
+    """Return whether retention may remove a record while it waits this long for a retry."""
+    return seconds > 0 and 0 <= record.timestamp_ms < clock.now_ms() + 1000 * seconds - retention_ms
 
 
 def _check(name: str, value: object, low: float, high: float, what: str = "seconds") -> None:

@@ -12,7 +12,8 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.handle import Owner
-from kafkalite.api.retries import Backoff
+from kafkalite.api.retries import EXPIRES, Backoff, expires_within
+from kafkalite.api.subscription import check_dead_letter
 from kafkalite.api.topic import Topic
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
@@ -286,17 +287,29 @@ class ShareGroup(Generic[K, V]):
         Args:
             record: An in-flight record of this member.
             delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
-                restarts, and holds up no other record.
+                restarts, and holds up no other record. If retention would remove the record first, it goes to the dead
+                letter topic now, if there is one.
 
         Raises:
-            ConfigError: An argument is not valid.
+            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY:
             raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
-        self._use().acknowledge(_checked(record), AcknowledgeType.RELEASE, seconds)
+        acquisitions, record = self._use(), _checked(record)
+        if seconds:
+            retention_ms = self._config.retention_ms(record.topic)
+            if 1000 * seconds >= retention_ms:
+                raise ConfigError(
+                    f"delay={delay!r} is not less than retention_ms={retention_ms} of topic {record.topic!r}, so the "
+                    "record would be removed first: pass a shorter delay, or increase the retention"
+                )
+            if self._config.dead_letter is not None and expires_within(seconds, record, retention_ms):
+                acquisitions.acknowledge(record, AcknowledgeType.REJECT, message=f"was released, but {EXPIRES}")
+                return
+        acquisitions.acknowledge(record, AcknowledgeType.RELEASE, seconds)
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
@@ -473,8 +486,8 @@ def share_config(
     names = [topic.name for topic in topics]
     if not names or len(set(names)) < len(names):
         raise ConfigError(f"topics={names!r} is not valid: pass at least one topic, each once")
-    if dead_letter is not None and dead_letter.name in names:
-        raise ConfigError(f"dead_letter={dead_letter.name!r} is a topic that the group reads: use another topic")
+    if dead_letter is not None:
+        check_dead_letter(dead_letter._backend, dead_letter.name, names)
     sources = [Source(topic._state, topic.key_serde, topic.value_serde) for topic in topics]
     letters = None if dead_letter is None else dead_letter._state
     return ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters)

@@ -1,14 +1,16 @@
 """Converts the arguments of `consumer_group` to topic names, patterns, serdes and validated settings."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Backend, Subscription
 from kafkalite.config import ConfigMapping
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, StorePermissionError, UnknownTopicError
+from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.storage.catalog import check_name
 
@@ -54,12 +56,27 @@ def subscription(topics: Any, key: BatchSerde[Any], value: BatchSerde[Any]) -> S
     return Subscription(serdes, tuple(patterns), key, value)
 
 
-def check_topics(backend: Backend, wanted: Subscription, dead_letter: str | None) -> None:
-    """Raise `UnknownTopicError` for a missing topic, and `ConfigError` if the group reads its own dead letter topic."""
+def check_topics(backend: Backend, wanted: Subscription, dead_letter: str | None, *, is_worker: bool = False) -> None:
+    """Raise `UnknownTopicError` for a missing topic, and `ConfigError` for an unsuitable dead letter topic.
+
+    A pool checks that topic when it starts, so a later change does not keep it from replacing a worker.
+    """
     for name in (*wanted.serdes, *filter(None, [dead_letter])):
         backend.topics.get(name)
-    if dead_letter is not None and dead_letter in wanted.names(backend.topics.names):
-        raise ConfigError(f"dead_letter={dead_letter!r} is a topic that the group itself reads: use a different topic")
+    if dead_letter is not None and not is_worker:
+        check_dead_letter(backend, dead_letter, wanted.names(backend.topics.names))
+
+
+def check_dead_letter(backend: Backend, name: str, sources: Collection[str]) -> None:
+    """Raise `ConfigError` unless a topic can take the dead letters of a group that reads the sources."""
+    if name in sources:
+        raise ConfigError(f"dead_letter={name!r} is a topic that the group itself reads: use a different topic")
+    found = {}
+    for one in (name, *sources):
+        with suppress(StorePermissionError, UnknownTopicError):  # its settings are hidden, or it was just deleted
+            found[one] = backend.topics.settings(backend.topics.get(one))
+    if name in found:
+        check_target(name, found.pop(name), found)
 
 
 def _text(pattern: "re.Pattern[str]") -> str:

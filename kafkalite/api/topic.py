@@ -299,7 +299,7 @@ class Topic(Generic[K, V]):
         commit = self._many(
             values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
         )
-        if commit.appends:
+        if commit.appends or commit.expectations:
             self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._ranges(commit)
 
@@ -328,7 +328,10 @@ class Topic(Generic[K, V]):
             appends.append(Append(state.chosen_log(log_ids, number), batch, state, expected, due))
             expected = expected if expected is None or due else expected + batch.count
         commit = Commit(appends)
-        if expected_key_offset is not None and appends:
+        if not appends:
+            commit.expectations = self._encoder.expectations_of_nothing(partition, expected, expected_key_offset)
+            self._handle.writer.validate((), (), bool(commit.expectations))
+        elif expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
         return commit
 

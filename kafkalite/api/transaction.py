@@ -176,6 +176,11 @@ class _Batches:
         self.bytes += MAX_OVERHEAD
         return batch
 
+    def count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
+        """Return how many records the batches so far will append to a log. An expected end offset includes them."""
+        own = (one for one, _, _ in self.all if one.topic is encoder.state and one.log_id == log_id)
+        return sum(one.count or len(one.rows) // ROW for one in own if not one.is_scheduled)
+
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
         batches = [batch for batch, _, _ in self.all if batch.topic is topic and not batch.is_scheduled]
@@ -567,7 +572,12 @@ class Transaction:
             parts = encoder.by_partition(columns, partition) if columns.values else []
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
             self._check_room(size + batches * MAX_OVERHEAD)
-            if expected_key_offset is not None and parts:
+            if not parts:
+                for one in encoder.expectations_of_nothing(partition, expected_end_offset, expected_key_offset):
+                    self._expectations.append(
+                        one._replace(offset=one.offset - self._batches.count(one.log_id, encoder))
+                    )
+            elif expected_key_offset is not None:
                 log_id = encoder.state.chosen_log(log_ids, parts[0][0])
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
             added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)

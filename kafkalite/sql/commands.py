@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from kafkalite import ConfigError, GroupNotFoundError, QueryError, Store, UnknownTopicError, UnsupportedError
+from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import catalog
@@ -232,7 +233,8 @@ class Creation:
             settings["cleanup_policy"] = "compact"
         if definition.dead_letter is not None:
             room = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
-            catalog.open_or_create(self._store, definition.dead_letter, **room)
+            letters = catalog.open_or_create(self._store, definition.dead_letter, **room)
+            check_target(letters.name, letters.settings, {source.name: source.settings})
         return catalog.open_or_create(self._store, definition.target, **settings, max_message_bytes=size)
 
 

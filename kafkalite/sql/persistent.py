@@ -267,10 +267,10 @@ class Run:
         """Return the dead letter for a record, if the query has a topic for them."""
         if chunk is None or not self._dead_letters:
             return []
-        (offset,), (timestamp_ms,), (key,), (value,), (headers,) = chunk.columns
+        (offset,), _, (key,), (value,), (headers,) = chunk.columns
         source, message = (self._definition.sources[0], chunk.partitions[0]), str(error)[:MAX_MESSAGE_CHARACTERS]
         added = letter_headers(source, offset, self._definition.group_id, 1, message)
-        return [(value, key, timestamp_ms, [*headers, *added], chunk.partitions[0])]
+        return [(value, key, [*headers, *added], chunk.partitions[0])]
 
     def _commit(self, records: Sequence[Any], letters: Sequence[Any], counts: Counter[str]) -> bool:
         """Atomically commit records with the state and the positions, unless nothing has changed."""
@@ -300,7 +300,7 @@ class Run:
         with self._claim.transaction() as transaction:
             _send(transaction, self._target, records)
             if self._dead_letters:
-                _send(transaction, self._dead_letters, letters)
+                _send_letters(transaction, self._dead_letters, letters)
             if columns is not None and columns != self._columns:
                 ((key, value),) = catalog.columns_record(self._target, columns, is_fixed=False).items()
                 transaction.send(catalog.catalog_topic(self._store), value, key=key)
@@ -327,6 +327,14 @@ def _send(transaction: Transaction, topic: RawTopic, records: Sequence[Any]) -> 
             values, keys, timestamps_ms, headers, _ = zip(*run, strict=True)
             times = None if is_missing else timestamps_ms
             transaction.send_many(topic, values, keys=keys, partition=partition, timestamps_ms=times, headers=headers)
+
+
+def _send_letters(transaction: Transaction, topic: RawTopic, letters: Sequence[Any]) -> None:
+    """Send dead letters with the current time, and each in a batch of its own, so that no setting refuses them."""
+    count = topic.partition_count if letters else 0
+    for value, key, headers, source in letters:
+        partition = source % count if key is None else None
+        transaction.send_many(topic, [value], keys=[key], partition=partition, headers=[headers], validate=False)
 
 
 class Insertion:

@@ -128,6 +128,12 @@ class TopicState:
     def max_record_bytes(self) -> int:
         return int(min(self.settings["max_message_bytes"], config.MAX_RECORD_BYTES))
 
+    @property
+    def retention_ms(self) -> float:
+        """The age at which records are removed, which may be infinite."""
+        limit: int = self.settings["retention_ms"]
+        return limit if limit >= 0 and "delete" in self.settings["cleanup_policy"] else float("inf")
+
     def chosen_log(self, log_ids: Sequence[int], partition: int) -> int:
         """Return the log of a partition that was chosen with an earlier `log_ids` of this topic.
 

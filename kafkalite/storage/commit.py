@@ -107,6 +107,8 @@ class Operation:
 
     is_local_producer: ClassVar[bool] = False
     """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
+    is_limited: ClassVar[bool] = True
+    """Whether `max_commit_bytes` applies."""
 
     def __init__(self, appends: Sequence[Append] = (), decide: Decide | None = None) -> None:
         self.appends = appends
@@ -125,7 +127,15 @@ class _Repartitioned(Exception):  # noqa: N818  (a signal, not an error)
     """An append is for a log that its topic no longer has."""
 
 
-class Relocation(Operation):
+class OwnWrite(Operation):
+    """An operation on records that the store has already accepted. It must fit even if a limit was lowered since."""
+
+    __slots__ = ()
+
+    is_limited = False
+
+
+class Relocation(OwnWrite):
     """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
     replace.
     """
@@ -405,7 +415,7 @@ class Committer:
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
-                    self._roll(group, size, is_limited=not isinstance(operation, Relocation))
+                    self._roll(group, size, is_limited=operation.is_limited)
                 add(transaction, group, operation)
             except _Repartitioned:
                 self._ends.clear()
@@ -428,7 +438,7 @@ class Committer:
     def _roll(self, group: _Group, needed: int, *, is_limited: bool) -> None:
         """Continue in the prepared segment; raises `NeedsSegment` if there is none, or it is too small.
 
-        With `is_limited`, `max_commit_bytes` applies. The cleaner's copies must fit even if it was lowered.
+        With `is_limited`, `max_commit_bytes` applies.
         """
         most = self.settings["max_commit_bytes"]
         if is_limited and needed > most:
@@ -479,7 +489,7 @@ class Committer:
                     offsets.append(repeated)
                     continue
             if expected_end is not None and expected_end != offset:
-                raise conflict(topic, log_id, expected_end, offset)
+                raise key_index.conflict(topic, log_id, expected_end, offset)
             if topic is not None and topic.has_append_rules:
                 self._apply_rules(operation, topic, batch, offset, position)
             if max_timestamp > latest:  # noqa: PLR1730  (max() is a call, on the hot path)
@@ -646,16 +656,6 @@ def new_producer_id() -> int:
     Of a million ids, two are the same with a probability of 1 in 18 million.
     """
     return int.from_bytes(disk.random_bytes(8)) >> 1
-
-
-def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:
-    name = f"topic {topic.name!r}, partition {topic.log_ids.index(log_id)}," if topic else f"log {log_id}"
-    return OffsetConflictError(
-        f"{name} ends at offset {actual}, not at {expected} as expected: read the new records from offset {expected}, "
-        "then try again",
-        expected,
-        actual,
-    )
 
 
 def flush_failed(positions: Positions) -> StoreFailedError:

@@ -1,11 +1,16 @@
-"""Dead letters: copies of records that a group could not process, with headers that say where they came from."""
+"""Dead letters: copies of records that a group could not process, with headers that say where they came from.
+
+A group checks its dead letter topic once, when it is configured (`check_target`). After that, no setting refuses a
+letter: the store already holds the record, and the group could not pass it otherwise.
+"""
 
 from typing import Any
 
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import TopicEncoder, header_size
+from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.system import clock
 
 
 def dead_letter(
@@ -16,22 +21,16 @@ def dead_letter(
     group_id: str,
     delivery_count: int,
     message: str | None,
-    *,
-    is_limited: bool,
 ) -> Append:
     """Return the append that copies a record of the partition `source` into a dead letter topic.
 
-    If `is_limited`, raises `RecordTooLargeError` when that exceeds the topic's `max_message_bytes`.
+    The letter has the current time, so that the topic's retention starts now.
     """
     headers = (
         *columns.headers[number],
         *letter_headers(source, columns.offsets[number], group_id, delivery_count, message),
     )
     key, value = columns.keys[number], columns.values[number]
-    if key is None:
-        target.refuse_missing_key()
-    if is_limited:
-        target.check_size(len(key or b"") + len(value or b"") + header_size(headers))
     partition = target.next_turn() if key is None else target.partition_of(key)
-    batch = target.seal([value], None if key is None else [key], columns.timestamps_ms[number], None, [headers])
+    batch = target.seal([value], None if key is None else [key], clock.now_ms(), None, [headers])
     return Append(target.state.log_ids[partition], batch, target.state)

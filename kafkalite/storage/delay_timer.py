@@ -16,7 +16,7 @@ from typing import Final
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.log import Guard
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import Operation
+from kafkalite.storage.commit import OwnWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, clock, lifecycle
@@ -104,7 +104,7 @@ class DelayTimer:
         if due:
             # The latest come first, so that a backlog in some topics does not hold up the others.
             chosen = due[: -MAX_QUEUES_PER_STEP - 1 : -1]
-            operations = [Operation(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
+            operations = [OwnWrite(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:
                 if operation.error is not None:

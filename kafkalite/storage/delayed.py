@@ -13,25 +13,28 @@ internal log, the rows are in the index: they take no process memory, and the fi
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import groupby, islice
+from math import inf
 from struct import Struct
 from typing import Final, NamedTuple
 
 import msgpack
 
-from kafkalite.config import MIB
+from kafkalite.config import INT64_MAX, MIB
+from kafkalite.errors import InvalidTimestampError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, conflict, refuse_new_offsets
+from kafkalite.storage.commit import Append, refuse_new_offsets
 from kafkalite.storage.encoder import RawColumns, TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG
+from kafkalite.storage.key_index import conflict
 from kafkalite.storage.snapshot import Snapshot
 
 SCHEDULED: Final = b"s"
@@ -155,9 +158,15 @@ def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
     partition = topic.log_ids.index(append.log_id) if is_current else topic.former_partition(append.log_id)
     queue, partitions, pack = queue_of(topic), KeyPartitions(topic.partition_count), msgpack.Packer().pack
     _, stamps, keys, values, headers = opened(append.batch, 0)[1]
+    retention_ms = inf if append.batch.fields[1] & LOG_APPEND_TIME else topic.retention_ms
     for at, (due_ms, stamp, key, value, pairs) in enumerate(
         zip(append.due_ms, stamps, keys, values, headers, strict=True), number
     ):
+        if stamp >= 0 and due_ms - stamp > retention_ms:
+            raise InvalidTimestampError(
+                f"a record with the timestamp {stamp} would be older than retention_ms={retention_ms} of topic "
+                f"{topic.name!r} when it is due, at {due_ms}: omit timestamp_ms=, or increase the retention"
+            )
         follows_key = key is not None and (not is_current or partitions[key] == partition)
         yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
 
@@ -171,7 +180,8 @@ def appends_of(records: Sequence[internal.KeyedRecord]) -> list[Append]:
 def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
     """Return the commit that moves the first due records of a queue to their topic. Under WRITE.
 
-    The records of a deleted topic are only removed, whether or not they are due.
+    The records of a deleted topic are only removed, whether or not they are due. No setting refuses a record now. But
+    one that is so late that it has lost more than half of its time in the topic gets the current time.
     """
     topic = topic_of(snapshot, queue)
     rows = page(snapshot, queue, now_ms=MAX_DUE_MS if topic is None else now_ms)
@@ -180,11 +190,17 @@ def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
         return appends
     encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
     by_partition: dict[int, list[Scheduled]] = {}
-    for _, value in rows:
+    before_ms = topic.settings[append_rules.BEFORE]
+    max_age_ms = min(topic.retention_ms, before_ms if before_ms < INT64_MAX else inf)
+    for key, value in rows:
         record = Scheduled.decode(value)
+        if record.timestamp_ms >= 0 and (now_ms - record.timestamp_ms) + (now_ms - due_of(key)) > max_age_ms:
+            record = record._replace(timestamp_ms=now_ms)
         by_partition.setdefault(record.partition_in(encoder.partitions), []).append(record)
     for partition, records in by_partition.items():
-        _, stamps, keys, values, headers = zip(*records, strict=True)
-        columns = RawColumns(values, keys if any(key is not None for key in keys) else None, headers, stamps)
-        appends.append(Append(topic.log_id(partition), encoder.seal(*columns.sealable()), topic))
+        # The difference between a negative timestamp and another one may not fit into a batch.
+        for _, run in groupby(records, lambda record: min(0, record.timestamp_ms)):
+            _, stamps, keys, values, headers = zip(*run, strict=True)
+            columns = RawColumns(values, keys if any(key is not None for key in keys) else None, headers, stamps)
+            appends.append(Append(topic.log_id(partition), encoder.seal(*columns.sealable()), topic))
     return appends

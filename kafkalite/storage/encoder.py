@@ -252,6 +252,19 @@ class TopicEncoder(Generic[K, V]):
             raise ConfigError("expected_key_offset= applies to one key: pass key=, or keys= that are all the same")
         return Expectation(self.state, log_id, key, offset)
 
+    def expectations_of_nothing(
+        self, partition: int | None, end_offset: int | None, key_offset: int | None
+    ) -> list[Expectation]:
+        """Return the preconditions of an append without records, which has no batch to carry them."""
+        if key_offset is not None:
+            raise ConfigError(
+                "expected_key_offset= takes its key from the records, and there are none: omit it, or read the key "
+                "with get() in a transaction, whose commit checks it"
+            )
+        return (
+            [] if end_offset is None else [Expectation(self.state, self.state.log_id(partition or 0), None, end_offset)]
+        )
+
     def seal(
         self,
         values: Sequence[bytes | None],

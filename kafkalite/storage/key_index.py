@@ -97,11 +97,11 @@ def refuse_missing(topic: TopicState) -> None:
 
 
 class Expectation(NamedTuple):
-    """A commit's precondition: the offset of a key's last record, or `NO_RECORD`."""
+    """A commit's precondition: the offset of a key's last record, or `NO_RECORD`. Without a key, the log's end."""
 
     topic: TopicState
     log_id: int
-    key: bytes
+    key: bytes | None
     offset: int
     partition_count: int = 0
     """The number of partitions when the key was read, if it must not change. An empty topic can get more."""
@@ -109,13 +109,18 @@ class Expectation(NamedTuple):
     def check(self, snapshot: "Snapshot") -> None:
         """Under WRITE; raises `OffsetConflictError`, `TopicSettingsError`, `UnknownTopicError`."""
         snapshot.refresh(self.topic)
-        refuse_missing(self.topic)
+        if self.key is not None:
+            refuse_missing(self.topic)
         if not self.topic.has_log(self.log_id) or self.partition_count not in (0, self.topic.partition_count):
+            what = "it" if self.key is None else f"key {self.key!r}"
             raise OffsetConflictError(
-                f"topic {self.topic.name!r} was repartitioned since key {self.key!r} was read: read it again, then try "
-                "again",
+                f"topic {self.topic.name!r} was repartitioned since {what} was read: read it again, then try again",
                 self.offset,
             )
+        if self.key is None:
+            if (end := snapshot.log_end_offset(self.log_id)) != self.offset:
+                raise conflict(self.topic, self.log_id, self.offset, end)
+            return
         actual = snapshot.key_offset(self.log_id, self.key)
         if actual != self.offset:
             partition = self.topic.log_ids.index(self.log_id)
@@ -125,6 +130,17 @@ class Expectation(NamedTuple):
                 self.offset,
                 actual,
             )
+
+
+def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:
+    """Return the error for a log that does not end where it was expected to."""
+    name = f"topic {topic.name!r}, partition {topic.log_ids.index(log_id)}," if topic else f"log {log_id}"
+    return OffsetConflictError(
+        f"{name} ends at offset {actual}, not at {expected} as expected: read the new records from offset {expected}, "
+        "then try again",
+        expected,
+        actual,
+    )
 
 
 def _difference(expected: int, actual: int) -> str:

@@ -10,6 +10,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from kafkalite.api.retries import DoNotRetry, RetryAfter
+from kafkalite.errors import text_of
 from kafkalite.model import Record
 
 
@@ -41,16 +42,24 @@ class Attempt:
     """Counted from 1."""
     runs_alone: bool
     """Whether the record was in flight when a worker died. If that happens again, it must be the only suspect."""
+    retention_ms: float
+    """That of the record's topic."""
     seat: int = 0
     outcome: Outcome | Failure = Outcome.ABANDONED
 
 
 def failure_of(error: BaseException) -> Failure:
     """Describe an exception of the user's code, without the frame that caught it."""
+    with suppress(Exception):  # its attributes are the user's code too
+        return _described(error)
+    return Failure(_text(error))
+
+
+def _described(error: BaseException) -> Failure:
     frames = error.__traceback__ and error.__traceback__.tb_next
-    lines = "".join(traceback.format_exception(type(error), error, frames))
+    lines = "\n".join(text_of(one).rstrip() for one in traceback.format_exception(type(error), error, frames))
     leaves = sorted(_leaves(error), key=lambda one: not isinstance(one, DoNotRetry))
-    text = "; ".join(dict.fromkeys(map(_text_with_cause, leaves)))
+    text = text_of("; ".join(dict.fromkeys(map(_text_with_cause, leaves))))
     delay = max((one.seconds for one in leaves if isinstance(one, RetryAfter)), default=None)
     is_deliberate = isinstance(error, RetryAfter | DoNotRetry) and error.__context__ is None
     return Failure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(leaves[0], DoNotRetry))
@@ -69,9 +78,7 @@ def _text_with_cause(error: BaseException) -> str:
 
 
 def _text(error: BaseException) -> str:
-    with suppress(Exception):  # `__str__` is the user's code too
-        return f"{type(error).__name__}: {error}".removesuffix(": ")
-    return type(error).__name__
+    return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
 
 
 def call(handler: Callable[..., object], *arguments: object) -> Outcome | Failure:

@@ -22,6 +22,7 @@ from kafkalite.api.workers.link import Link
 from kafkalite.api.workers.messages import LETTERS, MAX_KILLS, History, Job, Retrying, position_text
 from kafkalite.backend import Fetched, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
+from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.model import TopicPartition
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -61,6 +62,7 @@ class ConsumerWork:
         self.group: ConsumerGroup[Any, Any] = job.make_group(
             store, job.group_id, job.subscription, settings, (assigned, revoked, lost), is_worker=True
         )
+        self.has_dead_letter = settings["dead_letter"] is not None
         self._ends: Ends = None
         self._epoch = "", -1
         self._next_fetch = Deadline(0)
@@ -142,9 +144,9 @@ class ConsumerWork:
         try:
             record = decode_batch(taken.fetched)[0]
         except DeserializationError as error:
-            self._discard(taken, f"cannot be decoded: {error.__cause__ or error}", 0)
+            self._discard(taken, undecodable(error), 0)
             return None
-        attempt = Attempt(record, log_id, history.attempts + 1, history.kills > 0)
+        attempt = Attempt(record, log_id, history.attempts + 1, history.kills > 0, topic.retention_ms)
         self._taken[attempt] = taken
         self.group._entered().paused.add(taken.partition)
         return attempt

@@ -15,6 +15,7 @@ from kafkalite.api.workers.link import Link
 from kafkalite.api.workers.messages import LETTERS, Job, position_text
 from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
+from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.model import Record, ShareRecord
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -60,7 +61,7 @@ class ShareWork:
         config = _wait_for_topics(config, store._handle.backend, link, may_wait=job.handling.until is None)
         self.group: ShareGroup[Any, Any] = job.make_group(store, config, is_worker=True)
         self._acquisitions = self.group._acquisitions
-        self._has_dead_letter = config.dead_letter is not None
+        self.has_dead_letter = config.dead_letter is not None
         self._ends: ShareEnds = None
         self._letters_before: int = link.words[LETTERS]
 
@@ -70,7 +71,7 @@ class ShareWork:
 
     def maintain(self) -> None:
         """Publish how many records this member archived, including those that killed other workers."""
-        if self._has_dead_letter:
+        if self.has_dead_letter:
             self._link.words[LETTERS] = self._letters_before + self.group.archived_count
 
     def take(self, free: int, *, may_wait: bool) -> Attempt | None:
@@ -90,7 +91,7 @@ class ShareWork:
             elif item.error is None:
                 return self._attempt(item.record)
             else:
-                self._reject(item.record, f"cannot be decoded: {item.error.__cause__}")
+                self._reject(item.record, undecodable(item.error))
         return None
 
     def _attempt(self, record: ShareRecord[Any, Any]) -> Attempt:
@@ -99,7 +100,8 @@ class ShareWork:
         log_id = link.log_id(record.topic, record.partition)
         may_be_suspect = record.delivery_count > 1 and self._job.handling.concurrency > 1
         history = link.history(log_id, record.offset) if may_be_suspect else None
-        return Attempt(record, log_id, record.delivery_count, history is not None and history.kills > 0)
+        runs_alone = history is not None and history.kills > 0
+        return Attempt(record, log_id, record.delivery_count, runs_alone, self.group._config.retention_ms(record.topic))
 
     def accept(self, attempt: Attempt) -> None:
         """Accept a record."""
@@ -119,8 +121,8 @@ class ShareWork:
         self._reject(attempt.record, why, failure.lines)
 
     def _reject(self, record: Record[Any, Any], why: str, lines: str = "") -> None:
-        if self._acknowledge(record, AcknowledgeType.REJECT, message=why.encode(errors="replace").decode()):
-            where = "sent to the dead letter topic" if self._has_dead_letter else "there is no dead letter topic"
+        if self._acknowledge(record, AcknowledgeType.REJECT, message=why):
+            where = "sent to the dead letter topic" if self.has_dead_letter else "there is no dead letter topic"
             self._link.log(logging.ERROR, f"{position_text(record[:3])} {why}; archived, {where}{lines}")
 
     def _acknowledge(

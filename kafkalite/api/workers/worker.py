@@ -43,6 +43,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from kafkalite.api.handle import Handle
+from kafkalite.api.retries import EXPIRES, expires_within
 from kafkalite.api.workers.attempt import Attempt, Failure, Outcome, call, call_async, failure_of
 from kafkalite.api.workers.consumer_work import POLL_SECONDS, ConsumerWork
 from kafkalite.api.workers.link import Link, Pipe
@@ -350,10 +351,13 @@ class Worker:
             )
 
     def _retry_or_discard(self, attempt: Attempt, failure: Failure) -> None:
+        seconds = self._handling.backoff.delay(attempt.number) if failure.delay is None else failure.delay
         if failure.is_final or attempt.number >= self._job.max_attempts:
             self._work.discard(attempt, failure)
             return
-        seconds = self._handling.backoff.delay(attempt.number) if failure.delay is None else failure.delay
+        if self._work.has_dead_letter and expires_within(seconds, attempt.record, attempt.retention_ms):
+            self._work.discard(attempt, failure._replace(text=f"{failure.text}; {EXPIRES}"))
+            return
         self._work.retry(attempt, seconds)
         self._link.words[RETRIED] += 1
         text = f"failed, attempt {attempt.number} of {self._job.max_attempts}: {failure.text}"

@@ -1,12 +1,36 @@
-"""The headers of a dead letter."""
+"""Dead letters: their headers, and the topics that can hold them."""
 
 import re
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from kafkalite.errors import ConfigError, DeserializationError, text_of
 
 HEADER_PREFIX: Final = "_dlq.errors."
 """The prefix of a dead letter's headers, after KIP-1191: topic, partition, offset, group, delivery.count, message."""
 MAX_MESSAGE_LENGTH: Final = 4096
+MAX_ADDED_BYTES: Final = 64 * 1024
+"""More than `letter_headers` can add to a record."""
+
+
+def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, Mapping[str, Any]]) -> None:
+    """Raise `ConfigError` unless a topic with these settings can keep a letter for every record of the sources."""
+    if "compact" in settings["cleanup_policy"]:
+        raise ConfigError(
+            f"the dead letter topic {name!r} is compacted, so a letter would replace earlier ones with its key: use "
+            "another topic, or set cleanup_policy='delete'"
+        )
+    for source, other in sources.items():
+        if (needed := other["max_message_bytes"]) > settings["max_message_bytes"]:
+            raise ConfigError(
+                f"the dead letter topic {name!r} has max_message_bytes={settings['max_message_bytes']}, too little for "
+                f"the records of {source!r}: set it to {needed} or more"
+            )
+
+
+def undecodable(error: DeserializationError) -> str:
+    """Return the message for a record that cannot be deserialized, without the position that the headers have."""
+    return f"cannot be decoded: {text_of(error.__cause__ or error)}"
 
 
 def letter_headers(
@@ -18,7 +42,7 @@ def letter_headers(
         "group": group_id, "delivery.count": str(delivery_count),
     }  # fmt: skip
     if message is not None:
-        values["message"] = message if len(message) <= MAX_MESSAGE_LENGTH else message[: MAX_MESSAGE_LENGTH - 1] + "…"
+        values["message"] = text_of(message, MAX_MESSAGE_LENGTH)
     return [(HEADER_PREFIX + name, text.encode()) for name, text in values.items()]
 
 

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from types import NoneType, UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
 
-from kafkalite.errors import DeserializationError, SerializationError
+from kafkalite.errors import DeserializationError, SerializationError, text_of
 
 T = TypeVar("T")
 
@@ -160,4 +160,4 @@ def failed_read(data: object, wanted: str, cause: BaseException | str) -> Deseri
 
 
 def _reason(cause: BaseException | str) -> str:
-    return cause if isinstance(cause, str) else f"{cause} ({type(cause).__name__})"
+    return cause if isinstance(cause, str) else f"{text_of(cause)} ({type(cause).__name__})"

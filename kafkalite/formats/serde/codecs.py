@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 import msgspec
 from msgspec import inspect
 
+from kafkalite.errors import text_of
 from kafkalite.formats.serde.base import type_name
 from kafkalite.formats.serde.hints import (
     bare,
@@ -165,10 +166,10 @@ def _decode_field(tp: Any, value: Any) -> Any:
 def explain(error: Exception) -> str:
     """Describe an error in one line. Pydantic's own text has several, and includes the input."""
     if not type(error).__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
-        return f"{error} ({type(error).__name__})"
+        return f"{text_of(error)} ({type(error).__name__})"
     first, *others = error.errors()
     path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
-    return f"{first['msg']} - at `${path}`" + (f", and {len(others)} more" if others else "")
+    return f"{text_of(first['msg'])} - at `${path}`" + (f", and {len(others)} more" if others else "")
 
 
 # Fields

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
-from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError
+from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError, text_of
 from kafkalite.formats.serde.base import BatchSerde, Made, Serde, brief, failed_read, failed_write, type_name
 from kafkalite.formats.serde.hints import expand, is_union, unwrap
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
@@ -193,8 +193,8 @@ class CustomSerde(Made, Generic[T]):
         except Exception as error:
             if data is None:
                 raise DeserializationError(
-                    f"{self._name}.deserialize cannot read a null: {error} ({type(error).__name__}). Make it accept "
-                    "None, or wrap it in kafkalite.optional()."
+                    f"{self._name}.deserialize cannot read a null: {text_of(error)} ({type(error).__name__}). Make it "
+                    "accept None, or wrap it in kafkalite.optional()."
                 ) from error
             raise failed_read(data, self._name, error) from error
 

@@ -1,27 +1,28 @@
 """The `ShareMember` of an engine. A server runs the same class for each member that connects through kafka://.
 
 An exchange is one commit that writes acknowledgements and acquires records. More commits follow only for acquired
-offsets that cannot be delivered, and for dead letters.
+offsets that cannot be delivered, and for dead letters without an error message.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
-from kafkalite.errors import ConfigError, CorruptRecordError
+from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.records import SharePartitionReader
-from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, ShareStep
+from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, SharePartitionReader
+from kafkalite.local.share_groups.state import Letters, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
-from kafkalite.storage.commit import Append, Operation
+from kafkalite.storage.commit import Append, OwnWrite
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
-from kafkalite.storage.snapshot import WritableSnapshot
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import MemberFile, new_name
@@ -195,6 +196,9 @@ class LocalShareMember:
         """Choose the partitions of a step. Each acquisition starts at another one."""
         known = self._keys
         step.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
+        if self._config.dead_letter is not None:
+            with suppress(UnknownTopicError):  # raised after the acknowledgements are written
+                step.letters = self._letters_with_messages(step.acknowledgements)
         if exchange.max_records:
             keys = self._all_keys()
             self._state.start(keys)
@@ -207,7 +211,7 @@ class LocalShareMember:
 
     def _commit(self, step: ShareStep, exchange: Exchange, *, waits: bool = True) -> None:
         """Commit a step, add its results to the exchange, and wake other members for released records."""
-        operation = Operation(decide=self._state.decide(step))
+        operation = OwnWrite(decide=self._state.decide(step))
         try:
             self._engine.commit(operation, waits=waits)
         finally:
@@ -248,28 +252,59 @@ class LocalShareMember:
         if failure is not None:
             raise failure
 
+    # Dead letters
+
+    def _letter_topic(self) -> TopicEncoder[Any, Any]:
+        """Return the topic that has the name of the dead letter topic now. Raises `UnknownTopicError`."""
+        topic = self._config.dead_letter
+        assert topic is not None, "only a group with a dead letter topic has records to send there"
+        topic = self._engine.read(Snapshot.topic, topic.name) or topic
+        return TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
+
+    def _letters_with_messages(
+        self, acknowledgements: Mapping[SharePartitionKey, Sequence[Acknowledgement]]
+    ) -> dict[SharePartitionKey, Letters]:
+        """Return letters to commit with their rejections. Later, another member could write them without messages."""
+        found: dict[SharePartitionKey, Letters] = {}
+        size = 0
+        for key, some in acknowledgements.items():
+            if not (messages := _messages(some)):
+                continue
+            target, reader = self._letter_topic(), SharePartitionReader(self._engine, key, self._readers[key].source)
+            found[key] = letters = []
+            for offset, count in self._state.delivery_counts(key, messages).items():
+                if size < MAX_LETTER_BYTES:
+                    letters += reader.letters(offset, offset, count, target, self._config.group_id, messages)
+                    size += sum(one.batch.size for one in letters[-1][2])
+        return found
+
     def _send_dead_letters(self, archiving: Mapping[SharePartitionKey, Iterable[Span]], exchange: Exchange) -> None:
         """Copy archived records to the dead letter topic. A copy and its record's new state are one commit."""
-        group_id, topic = self._config.group_id, self._config.dead_letter
-        assert topic is not None, "only a group with a dead letter topic has records to send there"
-        target = TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
+        group_id, target = self._config.group_id, self._letter_topic()
         for key, spans in archiving.items():
             reader = SharePartitionReader(self._engine, key, self._readers[key].source)
-            acknowledged = exchange.acknowledgements.get(_partition(key), ())
-            messages = {one.first: one.message for one in acknowledged if one.message is not None}
+            messages = _messages(exchange.acknowledgements.get(_partition(key), ()))
             for span in spans:
-                last = min(span.last, span.first + MAX_LETTERS_PER_COMMIT - 1)
-                default = EXHAUSTED if span.delivery_count >= self._config.max_delivery_count else None
-                reasons = dict.fromkeys(range(span.first, last + 1), default) | messages
-                letters = reader.letters(span.first, last, span.delivery_count, target, group_id, reasons)
-                self._commit(ShareStep(letters={key: letters}), exchange)
-                for unsent in (one for one in letters if not one[2]):
-                    what = f"offsets {unsent[0]} to {unsent[1]} of {_name(key)}"
-                    log().error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
+                start, count = span.first, span.delivery_count
+                default = EXHAUSTED if count >= self._config.max_delivery_count else None
+                while start <= span.last:
+                    last = min(span.last, start + MAX_LETTERS_PER_COMMIT - 1)
+                    reasons = dict.fromkeys(range(start, last + 1), default) | messages
+                    letters = reader.letters(start, last, count, target, group_id, reasons)
+                    self._commit(ShareStep(letters={key: letters}), exchange)
+                    start = letters[-1][1] + 1
+
+
+def _messages(acknowledgements: Iterable[Acknowledgement]) -> dict[int, str]:
+    return {one.first: one.message for one in acknowledgements if one.message is not None}
 
 
 def report_archived(group_id: str, step: ShareStep) -> int:
     """Log the records that a committed step archived, and return their number."""
+    for key, letters in step.letters.items():
+        for first, last, _ in (one for one in letters if not one[2]):
+            what = f"offsets {first} to {last} of {_name(key)}"
+            log().error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
     total = 0
     for key, archived in step.archived:
         count = archived.last - archived.first + 1

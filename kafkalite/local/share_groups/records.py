@@ -27,6 +27,8 @@ from kafkalite.storage.engine import Engine
 
 HEADER_BYTES: Final = 4
 """The serialized size of a header besides its name and value."""
+MAX_LETTER_BYTES: Final = 16 << 20
+"""The size at which a commit takes no more dead letters."""
 
 
 class ReadResult(NamedTuple):
@@ -137,20 +139,20 @@ class SharePartitionReader:
     ) -> Letters:
         """Return the appends that copy these records, delivered `count` times, to the dead letter topic.
 
-        `messages` has the reasons, by offset. A record that cannot be read has no append. One that exceeds the
-        topic's `max_message_bytes` is copied nevertheless, because it would be lost otherwise.
+        `messages` has the reasons, by offset. A record that cannot be read has no append. The result ends before
+        `last` if it has reached `MAX_LETTER_BYTES`.
         """
         source = self.share_partition.topic.name, self.share_partition.partition
         found: list[tuple[int, int, Sequence[Append]]] = []
-        offset = first
+        offset, size = first, 0
         try:
             for _, columns in self._columns(first, last):
                 for number, at in enumerate(columns.offsets):
-                    letter = dead_letter(
-                        target, source, columns, number, group_id, count, messages.get(at), is_limited=False
-                    )
+                    letter = dead_letter(target, source, columns, number, group_id, count, messages.get(at))
                     found.append((offset, at, [letter]))
-                    offset = at + 1
+                    offset, size = at + 1, size + letter.batch.size
+                    if size >= MAX_LETTER_BYTES:
+                        return found
         except CorruptRecordError:
             self._batch = None
         if offset <= last:

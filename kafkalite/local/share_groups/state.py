@@ -199,14 +199,22 @@ class ShareState:
         self._max_delivery_count, self._acquire_timeout_ms = max_delivery_count, acquire_timeout_ms
 
     def start(self, keys: Iterable[SharePartitionKey]) -> None:
-        """Apply the group's `share_auto_offset_reset` to the share partitions that have no state yet."""
+        """Apply the group's `share_auto_offset_reset` to the share partitions that have no state yet.
+
+        For kafkalite's own members, it applies only to a topic that is new to the group. They read a partition that was
+        added later from its beginning, as in a consumer group.
+        """
         new = [key for key in keys if key.state_key not in self._started]
         if not new:
             return
         engine = self._engine
 
         def without_state(snapshot: Snapshot) -> list[SharePartitionKey]:
-            return [key for key in new if snapshot.state(SHARE_LOG, key.state_key) is None]
+            missing = [key for key in new if snapshot.state(SHARE_LOG, key.state_key) is None]
+            if self._client.host:
+                return missing
+            prefix = records.group_prefix(ShareSnapshot, self.group_id)
+            return [key for key in missing if not snapshot.state_keys(SHARE_LOG, prefix + key.topic.topic_id, limit=1)]
 
         policy = engine.read(group_config.overrides, self.group_id).get("share_auto_offset_reset", "earliest")
         if policy != "earliest" and (missing := engine.read(without_state)):
@@ -219,7 +227,7 @@ class ShareState:
         self._started.update(key.state_key for key in new)
 
     def _window(self, snapshot: Snapshot) -> int:
-        """Return how many offsets, counted from a share partition's start offset, may be in flight."""
+        """Return how many unfinished offsets a share partition may have in flight."""
         epoch, window = self._known_window
         if epoch != snapshot.positions.catalog:
             window = group_config.overrides(snapshot, self.group_id).get("share_partition_max_record_locks", MAX_OFFSET)
@@ -244,7 +252,7 @@ class ShareState:
                     is_finished and not partition.unfinished(end) and not (retry and _has_retry(snapshot, key, end))
                 )
                 is_due = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
-                end = min(end, partition.start_offset + self._window(snapshot))
+                end = min(end, partition.window_end(self._window(snapshot)))
                 if is_due or partition.is_available(end, now_ms, self._dead(partition)):
                     candidates.append(key)
                     if len(candidates) == MAX_CANDIDATES:
@@ -264,6 +272,13 @@ class ShareState:
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
         return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
+
+    def delivery_counts(self, key: SharePartitionKey, offsets: Iterable[int]) -> dict[int, int]:
+        """Return the delivery count of each of these records that the owner holds."""
+        own = [
+            one for one in _locks_of(self._engine.read(Snapshot.share_locks, key.state_key)) if one.owner == self.owner
+        ]
+        return {offset: one.delivery_count for offset in offsets for one in own if one.first <= offset <= one.last}
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
         """Return the group's progress in each share partition."""
@@ -364,7 +379,7 @@ class ShareState:
         is_alone = any(one.acquired.delivery_count > shared for one in step.taken)
         if left > 0 and key in step.candidates and not is_alone:
             changes += [] if step.taken else self._resume(snapshot, key, partition, _end(snapshot, key, step.ends))
-            end = min(_end(snapshot, key, step.ends), partition.start_offset + self._window(snapshot))
+            end = min(_end(snapshot, key, step.ends), partition.window_end(self._window(snapshot)))
             bounds = partial(snapshot.batch_bounds, key.log_id)
             acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
             outputs += partition.step(acquire, now_ms)
@@ -381,7 +396,7 @@ class ShareState:
         if retry is None or retry.due_ms > clock.now_ms() or partition.has_redelivery(end):
             return []
         now_ms = clock.boot_ms()
-        if has_retried and partition.is_available(min(end, partition.start_offset + self._window(snapshot)), now_ms):
+        if has_retried and partition.is_available(min(end, partition.window_end(self._window(snapshot))), now_ms):
             return []
         self._has_retried.add(key.state_key)
         partition.step(retry.records, 0)

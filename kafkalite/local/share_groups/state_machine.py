@@ -22,8 +22,10 @@ whose deadlines have passed, so a late acknowledgement is always refused.
 A record that is released with a delay leaves the window as if it were acknowledged, and the caller keeps it
 (`retries`). When it is due, `Resume` makes it available again, which may move the start offset back.
 
-The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`. A
-record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
+The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`
+unfinished ones. Finished records count against no limit: adjacent ones are one span, ARCHIVED only if all are.
+
+A record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
 Kafka clients get such records together at first, as in Kafka: then fewer at a time, and alone in their last delivery.
 There is no order: a released record is delivered again as soon as possible, before or after later ones.
 """
@@ -326,7 +328,7 @@ class SharePartition:
 
     def is_available(self, end_offset: int, now_ms: int, gone: frozenset[str] = frozenset()) -> bool:
         """Return whether an event would change anything: records can be acquired, freed or archived."""
-        if self.end_offset < end_offset and len(self.spans) < MAX_SPANS:
+        if self.end_offset < end_offset and self._has_room():
             return True
         return any(
             span.state is State.ARCHIVING
@@ -334,6 +336,17 @@ class SharePartition:
             or (span.state is State.ACQUIRED and (span.until_ms <= now_ms or span.owner in gone))
             for span in self.spans
         )
+
+    def _has_room(self) -> bool:
+        return len(self.spans) < MAX_SPANS or sum(span.state not in DONE for span in self.spans) < MAX_SPANS
+
+    def window_end(self, size: int) -> int:
+        """Return the offset after the first `size` unfinished records."""
+        end = self.start_offset + size
+        for span in self.spans:
+            if self._is_done(span, end):
+                end += span.last + 1 - span.first
+        return end
 
     def has_redelivery(self, end_offset: int) -> bool:
         """Return whether a record before `end_offset` is waiting for another delivery."""
@@ -460,7 +473,7 @@ class SharePartition:
         left = event.max_records if self.max_delivery_count > 1 or event.is_client else min(1, event.max_records)
         until_ms = now_ms + self.acquire_timeout_ms
         end = event.end_offset if left > 0 else 0
-        if len(self.spans) < MAX_SPANS:
+        if self._has_room():
             self._extend(end - 1)
         outputs: list[Output] = []
         for span in list(self.spans):
@@ -595,6 +608,8 @@ class SharePartition:
         for span in self.spans:
             if joined and joined[-1][2:] == span[2:]:
                 joined[-1] = joined[-1]._replace(last=span.last)
+            elif joined and span.state in DONE and joined[-1].state in DONE:
+                joined[-1] = Span(joined[-1].first, span.last, State.ACKNOWLEDGED)
             elif joined or span.state not in DONE:
                 joined.append(span)
             else:

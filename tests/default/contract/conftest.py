@@ -3,7 +3,7 @@
 A test takes `store`, which is empty. `@over(clusters="reason")` excludes a target, and says why. Apache Kafka and three
 replicas take seconds to start, so they run only with `--full`.
 
-A test that takes `store` or `connect` runs once for each API: the blocking one, and asyncio through `tests.kit.awaiting`.
+A test that takes `store` or `connect` runs once with the blocking API, and once with asyncio (`tests.kit.awaiting`).
 `@blocking_only("reason")` excludes asyncio. Without `--full`, asyncio runs only on a file, and counts as `slow`.
 """
 

@@ -5,12 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.default.contract.kit import over
+from tests.default.contract.kit import blocking_only, over
 from tests.default.contract.test_commands import rows, run
 from tests.system.api.workers import worker_handlers as handlers
 
 pytestmark = [
     over(memory="no command can name a store inside of another process"),
+    blocking_only("the command line has one API"),
     pytest.mark.usefixtures("store"),
 ]
 

@@ -40,13 +40,14 @@ class CommitBatch(Struct):
 class KeyExpectation(Struct):
     """The offset that the last record of a key must have; -1 if the key must have none.
 
+    With a null key, it is the log's end offset.
     Unless `partition_count` is 0, the topic must still have that many partitions.
     """
 
     name: String
     topic_id: Uuid
     log_id: Int64
-    record_key: Bytes
+    record_key: Bytes | None
     offset: Int64
     partition_count: Int32 = 0
 
