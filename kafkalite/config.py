@@ -238,7 +238,7 @@ _ROWS: Final = (
     Setting("group_config", "consumer_session_timeout_ms", int, 45_000, (1, INT32_MAX),
             "How long such a client may miss heartbeats before its partitions are reassigned."),
     Setting("group_config", "share_auto_offset_reset", str, "earliest", ("earliest", "latest", "by_duration:PT1H"),
-            "Where a share group starts in a partition that is new to it (Kafka's default is latest).", DURATION),
+            "Where a share group starts in a topic that is new to it (Kafka's default is latest).", DURATION),
     Setting("group_config", "share_delivery_count_limit", int, 5, (1, 2**15 - 1),
             "How many times a record is delivered before it is archived."),
     Setting("group_config", "share_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
@@ -247,7 +247,7 @@ _ROWS: Final = (
             "Whether records of open and aborted transactions are hidden from Kafka clients (Kafka's default is "
             "read_uncommitted)."),
     Setting("group_config", "share_partition_max_record_locks", int, 2000, (100, 4000),
-            "Maximum number of offsets in flight in a partition. The default counts runs of records instead."),
+            "Maximum number of unfinished offsets in flight in a partition. The default counts runs of records instead."),
     Setting("group_config", "share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
             "How long a member may hold a record before it is redelivered."),
     Setting("group_config", "share_renew_acknowledge_enable", bool, True, (),

@@ -26,6 +26,7 @@ from kafkalite.formats.schemas.apis.share import (
     ShareTopic,
 )
 from kafkalite.formats.schemas.extension import error_of
+from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, Connection, Link, Retries
 from kafkalite.storage.catalog import TopicState
@@ -50,7 +51,9 @@ class ServerShareMember:
             topics=[_topic(source.topic) for source in config.sources],
             max_delivery_count=config.max_delivery_count,
             acquire_timeout_ms=config.acquire_timeout_ms,
-            dead_letter=None if config.dead_letter is None else _topic(config.dead_letter),
+            dead_letter=None
+            if config.dead_letter is None
+            else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID),
         )
         self._link: Link | None = None
         self._outage: Retries | None = None

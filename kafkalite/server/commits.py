@@ -39,7 +39,7 @@ from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.storage import delayed, internal
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation, new_producer_id
+from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation, OwnWrite, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.key_index import Expectation
@@ -95,7 +95,8 @@ class PendingCommit:
         is_plain = not (data.attempt or data.claim or self.refusal or self.expectations or self.offsets)
         if is_plain and len({one.log_id for one in self.appends if not one.due_ms}) == len(self.appends):
             return Operation(self._stamped(self.appends))
-        return Operation(decide=self._decide)
+        may_be_letter = self.offsets and sum(one.size for one in self.targets) == 1  # `max_message_bytes` bounds it
+        return (OwnWrite if may_be_letter else Operation)(decide=self._decide)
 
     def settle(self, operation: Operation, failure: KafkaliteError | None) -> None:
         """Record the outcome of the operation. `failure` is what the engine raised for the whole batch."""

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from kafkalite.config import INT64_MAX, MIB
+from kafkalite.config import MIB
 from kafkalite.errors import InvalidTimestampError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
@@ -190,11 +190,10 @@ def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
         return appends
     encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
     by_partition: dict[int, list[Scheduled]] = {}
-    before_ms = topic.settings[append_rules.BEFORE]
-    max_age_ms = min(topic.retention_ms, before_ms if before_ms < INT64_MAX else inf)
+    retention_ms = topic.retention_ms
     for key, value in rows:
         record = Scheduled.decode(value)
-        if record.timestamp_ms >= 0 and (now_ms - record.timestamp_ms) + (now_ms - due_of(key)) > max_age_ms:
+        if record.timestamp_ms >= 0 and (now_ms - record.timestamp_ms) + (now_ms - due_of(key)) > retention_ms:
             record = record._replace(timestamp_ms=now_ms)
         by_partition.setdefault(record.partition_in(encoder.partitions), []).append(record)
     for partition, records in by_partition.items():

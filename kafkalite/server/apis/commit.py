@@ -11,6 +11,7 @@ from functools import cache, partial
 from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import (
     ConfigError,
+    InvalidRecordError,
     InvalidRequestError,
     KafkaliteError,
     RecordTooLargeError,
@@ -19,6 +20,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records import compression, envelope, native_check
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
 from kafkalite.formats.records.kafka_v2 import Budget
+from kafkalite.formats.records.native_check import CheckedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.schemas.apis.commit import (
     COMMIT,
@@ -41,6 +43,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.commits import Offsets, PendingCommit, Target
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
+from kafkalite.server.letters import checked_letter
 from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import request_budget
 from kafkalite.server.produce_rules import check_replicas
@@ -114,7 +117,7 @@ def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget
         return
     try:
         checked = [
-            _append(batch, target.topic, budget, call, now_ms)
+            _append(batch, target.topic, _checked(batch, target.topic, pending, call, budget), call, now_ms)
             for batch, target in zip(data.batches, pending.targets, strict=True)
         ]
         pending.appends, pending.added_bytes = [one for one, _ in checked], sum(size for _, size in checked)
@@ -162,18 +165,32 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     ]
 
 
-def _append(batch: CommitBatch, topic: TopicState, budget: Budget, call: Call, now_ms: int) -> tuple[Append, int]:
-    """Validate a batch against the topic's current state. Header fields that the store relies on are derived.
+def _checked(batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget) -> CheckedBatch:
+    """Validate a batch, and the sizes and keys of its records unless it is a dead letter."""
+    try:
+        checked = native_check.check(
+            batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
+        )
+        if checked.oversized:
+            raise too_large(topic, checked.oversized)
+        if topic.is_compacted and None in checked.keys:
+            raise missing_key(topic)
+    except (InvalidRecordError, RecordTooLargeError):
+        sources = [source for one in pending.offsets for source in one.topics]
+        if not sources or (letter := checked_letter(call.broker.engine, batch.records, sources, budget)) is None:
+            raise
+        return letter
+    return checked
+
+
+def _append(
+    batch: CommitBatch, topic: TopicState, checked: CheckedBatch, call: Call, now_ms: int
+) -> tuple[Append, int]:
+    """Apply the topic's current state to a batch. Header fields that the store relies on are derived.
 
     Also return the size of its rows in the log of delayed records, which are never compressed.
     """
-    header, payload, keys, max_timestamp, oversized, size = native_check.check(
-        batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
-    )
-    if oversized:
-        raise too_large(topic, oversized)
-    if topic.is_compacted and None in keys:
-        raise missing_key(topic)
+    header, payload, keys, max_timestamp, _, size = checked
     log_ids = topic.log_ids
     if topic.settings["key_index"] and batch.partition_count != len(log_ids) and batch.log_id in log_ids:
         partitions = KeyPartitions(len(log_ids))

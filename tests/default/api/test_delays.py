@@ -80,6 +80,37 @@ def test_timestamp_rules_count_from_the_due_time(store: Store, manual_clock: Man
     assert [next(topic.read()).timestamp_ms for topic in (limited, stamped)] == [due_ms, due_ms + 20_000]
 
 
+def test_settings_that_change_while_records_wait_refuse_none(store: Store, manual_clock: ManualClock) -> None:
+    store.alter(segment_bytes=1 << 20)
+    topic, values = store.topic("t"), [bytes(400_000), bytes(1 << 20)] * 3
+    for value in values:
+        topic.append(value, delay=1)
+    store.alter(max_commit_bytes=1 << 20)
+    topic.alter(max_message_bytes=10, cleanup_policy="compact", min_insync_replicas=3)
+    manual_clock.advance(2)
+    assert [record.value for record in topic.read()] == values
+
+
+def test_retention_does_not_remove_a_record_as_it_arrives(store: Store, manual_clock: ManualClock) -> None:
+    topic, now_ms = store.topic("t", retention_ms=100_000), clock.now_ms()
+    with pytest.raises(kafkalite.InvalidTimestampError, match="retention_ms=100000"):
+        topic.append(b"refused", delay=101, timestamp_ms=now_ms)
+    for delay in (10, 60):
+        topic.append(b"x", delay=delay)
+    manual_clock.jump(100)
+    manual_clock.advance(0)
+    assert [record.timestamp_ms - now_ms for record in topic.read()] == [100_000, 60_000]
+
+
+def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual_clock: ManualClock) -> None:
+    topic, stamps = store.topic("t"), [-(2**61), 2**63 - 1, -(2**61), -1, 0, 2**63 - 1]
+    with store.transaction() as transaction:
+        for stamp in stamps:
+            transaction.send_many(topic, [b"x"], timestamps_ms=[stamp], delay=1, validate=False)
+    manual_clock.advance(2)
+    assert [list(batch.timestamps_ms) for batch in topic.batches()] == [*([one] for one in stamps[:4]), stamps[4:]]
+
+
 def test_a_pending_record_is_scheduled_although_its_topic_was_repartitioned(
     store: Store, manual_clock: ManualClock
 ) -> None:

@@ -179,3 +179,35 @@ def test_a_cluster_refuses_what_it_cannot_do_before_anything_is_sent(store: kafk
     ]
     check_each(calls, check)
     assert contents(store) == before
+
+
+@needs_kafkalite
+def test_a_precondition_is_checked_without_records(store: kafkalite.Store) -> None:
+    account, payouts = store.topic("account", partitions=2, key_index=True), store.topic("payouts")
+    account.append_many([b"opened", b"frozen"], partition=1)
+    assert account.append_many([], partition=1, expected_end_offset=2) == {}
+    for stale in (0, 3):
+        with pytest.raises(OffsetConflictError, match="ends at offset 2"):
+            account.append_many(iter(()), partition=1, expected_end_offset=stale, delay=stale)
+    with pytest.raises(OffsetConflictError), store.transaction() as transaction:  # noqa: PT012
+        transaction.send_many(account, [], partition=1, expected_end_offset=1)
+        transaction.send(payouts, b"refused")
+    with store.transaction() as transaction:  # as with records, the transaction's earlier ones count
+        transaction.send(account, b"thawed", partition=1)
+        transaction.send_many(account, [b"a", b"b"], partition=1)
+        transaction.send(account, b"later", partition=1, delay=3600)
+        transaction.send_many(account, [], partition=1, expected_end_offset=5)
+        transaction.send(payouts, b"paid")
+        for send in (account.append_many, partial(transaction.send_many, account)):
+            with pytest.raises(kafkalite.ConfigError, match="there are none"):
+                send([], keys=[], expected_key_offset=0)
+    assert [record.value for record in payouts.read()] == [b"paid"]
+
+
+@only(*CLUSTERS)
+def test_kafka_refuses_a_precondition_without_records(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    with store.transaction() as transaction:
+        for send in (topic.append_many, partial(transaction.send_many, topic)):
+            with pytest.raises(kafkalite.UnsupportedError):
+                send([], expected_end_offset=0)

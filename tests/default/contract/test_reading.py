@@ -9,6 +9,7 @@ import kafkalite
 from kafkalite import ConfigError, DeserializationError, OffsetOutOfRangeError, Record
 from tests.default.contract.kit import blocking_only
 from tests.default.local.read.waiting import on_wait
+from tests.kit.awaiting import started
 
 
 @dataclass
@@ -61,13 +62,13 @@ def test_positions(store: kafkalite.Store) -> None:
 def test_positions_are_checked(store: kafkalite.Store) -> None:
     topic = store.topic("t", partitions=2)
     with pytest.raises(OffsetOutOfRangeError, match="start=5 is outside"):
-        topic.read(0, start=5)
+        started(topic.read(0, start=5))
     with pytest.raises(ConfigError, match="2 partitions"):
-        topic.read(start=0)
+        started(topic.read(start=0))
     with pytest.raises(ConfigError, match="time zone"):
-        topic.read(start=datetime(2026, 1, 1))  # noqa: DTZ001
+        started(topic.read(start=datetime(2026, 1, 1)))  # noqa: DTZ001
     with pytest.raises(ConfigError, match="no partition 2"):
-        topic.read(2)
+        started(topic.read(2))
 
 
 def test_records_of_one_key(store: kafkalite.Store) -> None:

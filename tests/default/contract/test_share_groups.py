@@ -133,17 +133,6 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
 
 
 @not_on_kafka
-def test_a_record_that_is_too_large_for_the_dead_letter_topic_is_not_lost(store: Store) -> None:
-    topic, dead = store.topic("large"), store.topic("dead", max_message_bytes=1000)
-    topic.append(bytes(5000))
-    with store.share_group("g", topic, max_delivery_count=1, dead_letter=dead) as group:
-        for record in group.records():
-            group.release(record)
-    [letter] = dead.read()
-    assert (letter.value, b"last delivery" in dict(letter.headers)["_dlq.errors.message"]) == (bytes(5000), True)
-
-
-@not_on_kafka
 def test_the_end_waits_for_an_expired_lock(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", jobs, acquire_timeout_ms=200) as slow, store.share_group("g", jobs) as other:
         [record] = slow.poll(1, timeout=PATIENCE)
@@ -217,6 +206,7 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
         group.accept(record)
 
 
+@pytest.mark.real_time
 def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: str) -> None:
     async def main() -> None:
         async with aio.connect(target) as store:

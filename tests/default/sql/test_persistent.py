@@ -187,6 +187,18 @@ def test_dead_letters_say_where_they_come_from(store: kafkalite.Store) -> None:
     assert b"schema 99" in (headers["_dlq.errors.message"] or b"")
 
 
+def test_no_setting_refuses_a_dead_letter_once_the_query_exists(store: kafkalite.Store) -> None:
+    store.topic("orders").append(b'{"amount":"%s"}' % (b"x" * 2000), timestamp_ms=5)
+    letters = store.topic("out.dlq", cleanup_policy="compact")
+    with pytest.raises(ConfigError, match="is compacted"):
+        store.sql(f"CREATE {CAST.format('dead_letter')}")
+    letters.alter(cleanup_policy="delete")
+    store.sql(f"CREATE {CAST.format('dead_letter')}")
+    letters.alter(cleanup_policy="compact", max_message_bytes=100, message_timestamp_before_max_ms=3_600_000)
+    assert run(store)["out"]["failed"] == 1
+    assert [letter.timestamp_ms > 5 for letter in letters.read()] == [True]
+
+
 def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.Store) -> None:
     add(store, None)
     store.sql("CREATE " + TOTALS.replace("AS SELECT", "WITH (on_error = 'skip') AS SELECT"))

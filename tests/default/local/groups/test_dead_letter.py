@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, DeserializationError, Topic, UnknownTopicError
+from kafkalite import ConfigError, DeserializationError, RecordTooLargeError, Topic, UnknownTopicError
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import Store, next_offset
 
@@ -72,9 +72,14 @@ def test_letter_and_offset_are_one_commit(store: Store, spoiled: Topic[Any, Any]
         assert (next_offset(store), dead.end_offsets()) == (3, {0: 2})
 
 
-def test_letter_that_does_not_fit_is_raised_once(store: Store, spoiled: Topic[Any, Any]) -> None:
-    small = store.topic("small", max_message_bytes=10)
-    with store.consumer_group("g", spoiled, dead_letter=small) as group:
+def test_letter_that_the_backend_refuses_is_raised_once(
+    store: Store, spoiled: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise RecordTooLargeError("as Apache Kafka does")
+
+    monkeypatch.setattr(store._handle.writer, "commit_transaction", refuse)
+    with store.consumer_group("g", spoiled, dead_letter=store.topic("dead")) as group:
         records = iter(group)
         assert next(records).value == 1
         for offset in (1, 2):

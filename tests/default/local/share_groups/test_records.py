@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from kafkalite import (
+    ConfigError,
     DeserializationError,
     Store,
     Topic,
@@ -14,8 +15,10 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader
+from kafkalite.local.share_groups import member, state_machine
 from kafkalite.storage import catalog
 from kafkalite.storage.commit import Append
+from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, lag
 
@@ -62,7 +65,7 @@ def test_given_up_goes_to_the_dead_letter_topic_with_why(store: Store) -> None:
         assert (group.archived_count, lag(group)) == (3, 0)
     letters = {record.value: record for record in dead.read()}
     bad, poison = letters[b"bad"], letters[b"poison"]
-    assert (bad.key, bad.timestamp_ms, bad.headers[0]) == (b"k", 5, ("h", b"v"))
+    assert (bad.key, bad.timestamp_ms, bad.headers[0]) == (b"k", clock.now_ms(), ("h", b"v"))
     assert dict(bad.headers[1:]) == {
         "_dlq.errors.topic": b"jobs", "_dlq.errors.partition": b"1", "_dlq.errors.offset": b"0",
         "_dlq.errors.group": b"g", "_dlq.errors.delivery.count": b"1",
@@ -82,14 +85,56 @@ def test_a_thousand_dead_letters(store: Store) -> None:
     assert [record.value for record in dead.read()] == list(range(1200))
 
 
-def test_dead_letter_that_is_too_large_is_stored_and_holds_nothing_up(store: Store, jobs: Topic[bytes, int]) -> None:
-    small = store.topic("small", max_message_bytes=10)
-    with store.share_group("g", [jobs], dead_letter=small) as group:
-        group.reject(group.poll(1)[0])
-        group.commit()
-        assert group.archived_count == 1
-    assert [letter.value for letter in small.read()] == [bytes(8)]
-    assert len(drained(store, jobs)) == 9
+def test_an_error_message_is_committed_with_its_rejection(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Between two commits, another member would write the letter, without the message."""
+    store.topic("jobs").append(b"{")
+    dead = store.topic("dead")
+    monkeypatch.setattr(member.LocalShareMember, "_send_dead_letters", lambda *_: None)
+    with store.share_group("g", store.topic("jobs", value=int), dead_letter=dead) as group:
+        with pytest.raises(DeserializationError):
+            group.poll()
+        assert group.poll(timeout=0) == []
+    assert [dict(one.headers)["_dlq.errors.delivery.count"] for one in dead.read()] == [b"1"]
+
+
+def test_letters_that_need_several_commits_are_all_written_before_the_member_leaves(
+    store: Store, jobs: Topic[bytes, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kafkalite.local.share_groups.records.MAX_LETTER_BYTES", 1)
+    dead = store.topic("dead", value=int)
+    with store.share_group("g", jobs, dead_letter=dead) as group:
+        for record in group.poll():
+            group.reject(record)
+    assert [one.value for one in dead.read()] == list(range(10))
+
+
+def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_machine, "MAX_SPANS", 4)
+    store.alter_group("g", share_partition_max_record_locks=100)
+    store.topic("jobs").append_many([b"job"] * 300)
+    with store.share_group("g", "jobs") as slow, store.share_group("g", "jobs") as other:
+        assert len(slow.poll(1)) == 1
+        sizes = []
+        while batch := other.poll(timeout=0):
+            sizes.append(len(batch))
+            for record in batch[::2]:
+                other.reject(record)
+        assert (sizes, lag(other)) == ([99, 99, 99, 2], 1)
+        described: Any = other.describe()[0]
+        assert [(one["first"], one["last"]) for one in described["spans"]] == [(0, 0), (1, 299)]
+
+
+def test_a_retry_is_not_left_to_retention(store: Store) -> None:
+    jobs, dead = store.topic("jobs", retention_ms=60_000), store.topic("dead")
+    jobs.append_many([b"old", b"new"], timestamps_ms=[clock.now_ms() - 50_000, clock.now_ms()])
+    with store.share_group("g", jobs, dead_letter=dead) as group:
+        for record in group.poll():
+            with pytest.raises(ConfigError, match="retention_ms=60000"):
+                group.release(record, delay=60)
+            group.release(record, delay=11)
+    [letter] = dead.read()
+    assert (letter.value, b"retention" in (letter.headers[-1][1] or b"")) == (b"old", True)
+    assert store.groups("g")[0].partitions[0].delayed == 1
 
 
 def test_deleted_dead_letter_topic_is_said_and_what_was_acquired_is_not_lost(

@@ -43,6 +43,27 @@ def _act(record: Any) -> None:
             time.sleep(PATIENCE_S)
 
 
+class _MuteError(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("no text")
+
+    @property
+    def __notes__(self) -> list[str]:  # type: ignore[override]
+        raise RuntimeError("no notes")
+
+
+def odd_failures(record: Any) -> None:
+    errors = {
+        b"surrogate": ValueError("ann \ud83d"),
+        b"mute": _MuteError(),
+        b"huge": ValueError("é" * 10_000_000),
+        b"later": kafkalite.RetryAfter(7200),
+    }
+    if record.value != b"a":
+        raise errors.get(record.value, ValueError("this one is bad"))
+    note("handled", record)
+
+
 async def _until(condition: Callable[[], bool]) -> None:
     while not condition():  # noqa: ASYNC110  (the condition is in a file)
         await asyncio.sleep(0.01)

@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite.api.workers import pool
 from tests.default.api.workers.test_pool import fill, store
 from tests.system.api.workers import scripted_handlers as handlers
-from tests.system.api.workers.test_async_and_lifespan import _event_directory, letters, run
+from tests.system.api.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
 from tests.system.api.workers.worker_handlers import values
 
 __all__ = ["_event_directory", "store"]  # fixtures
@@ -87,9 +87,13 @@ def test_the_main_module_is_not_blamed_after_its_import(store: kafkalite.Store) 
         run(store, handlers.blocking, is_queue=False, begin=functools.partial(os._exit, 7))
 
 
-def test_a_dead_letter_topic_that_was_passed_is_not_advised(store: kafkalite.Store) -> None:
-    fill(store, [b"bad-" + b"x" * 5000])
-    store.topic("dead").alter(max_message_bytes=1024)
-    with pytest.raises(kafkalite.WorkerError, match="does not fit the dead letter topic") as raised:
-        run(store, handlers.blocking, is_queue=False, attempts=1)
-    assert "dead_letter=" not in str(raised.value)
+@both_kinds
+def test_any_failure_of_any_record_becomes_a_dead_letter(store: kafkalite.Store, is_queue: bool) -> None:
+    largest = b"bad-".ljust(1 << 20, b"x")
+    fill(store, [b"surrogate", b"mute", b"huge", b"later", largest, b"a"]).alter(retention_ms=3_600_000)
+    status = run(store, handlers.odd_failures, is_queue=is_queue, attempts=2)
+    found = letters(store)
+    assert (values("handled"), status.restarts, len(found), len(found[b"huge"])) == (["a"], 0, 5, 4096)
+    assert found[b"surrogate"].endswith("ValueError: ann \\ud83d")
+    assert found[b"mute"].endswith("with _MuteError")
+    assert found[b"later"].endswith("7200 s; the topic's retention would remove it before its next attempt")

@@ -235,12 +235,11 @@ def test_the_last_failure_shows_the_line_of_the_handler(
     assert [record.levelname for record in caplog.records if line in record.getMessage()] == ["ERROR"]
 
 
-def test_letter_too_large_for_the_dead_letter_topic_ends_the_group(store: kafkalite.Store) -> None:
+def test_a_pool_refuses_a_dead_letter_topic_that_is_too_small(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     store.topic("small", max_message_bytes=64)
-    with pytest.raises(WorkerError, match=r"offset 0 failed .* does not fit the dead letter topic"):
+    with pytest.raises(kafkalite.ConfigError, match="max_message_bytes=64"):
         store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0, dead_letter="small")
-    assert committed(store) == [0]
 
 
 def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -> None:

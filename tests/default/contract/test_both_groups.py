@@ -1,0 +1,212 @@
+"""The rules that consumer groups and share groups have in common."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+import kafkalite
+from kafkalite import ConfigError, DeserializationError, GroupNotEmptyError, Store, TopicPartition, UnknownTopicError
+from kafkalite.formats.records.dead_letter import parse_headers
+from kafkalite.system import clock
+from tests.default.contract.kit import SERVERS, only
+
+pytestmark = only("file", *SERVERS)  # share groups on Apache Kafka have no dead letters and no end
+MIB = 1 << 20
+
+
+class Kind:
+    """Members of one new group, of either kind."""
+
+    def __init__(self, store: Store, is_queue: bool) -> None:
+        self.store = store
+        self.is_queue = is_queue
+        self.name = uuid4().hex
+
+    @contextmanager
+    def member(self, topic: Any, *, reset: str = "earliest", **settings: Any) -> Iterator[Any]:
+        group: Any
+        if self.is_queue:
+            self.store.alter_group(self.name, share_auto_offset_reset=reset)
+            group = self.store.share_group(self.name, topic, **settings)
+        else:
+            group = self.store.consumer_group(self.name, topic, **settings, auto_offset_reset=reset)
+        with group:
+            yield group
+
+
+@pytest.fixture(params=["consumer", "share"])
+def kind(request: pytest.FixtureRequest, store: Store) -> Kind:
+    return Kind(store, request.param == "share")
+
+
+class UnprintableError(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("no text")
+
+
+class Failing:
+    """A serde that reads only b"good"."""
+
+    def serialize(self, value: bytes) -> bytes:
+        return value
+
+    def deserialize(self, data: bytes | None) -> bytes:
+        if data == b"good":
+            return b"good"
+        errors = {b"surrogate": ValueError("ann \ud83d"), b"huge": ValueError("é" * MIB), b"mute": UnprintableError()}
+        raise errors.get(data or b"", ValueError("bad"))
+
+
+def drain(group: Any) -> list[Any]:
+    """Return the values up to the end. A share group raises for an undecodable record even with a dead letter topic."""
+    records, found = group.records(until="end"), []
+    while True:
+        with suppress(DeserializationError):
+            for record in records:
+                found.append(record.value)  # noqa: PERF401  (they must survive an error)
+            return sorted(found)
+
+
+def test_a_letter_has_the_record_its_origin_and_any_error_text(store: Store, kind: Kind) -> None:
+    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    values = [b"bad", b"surrogate", b"huge", b"mute", b"good"]
+    jobs.append_many(values, keys=[b"k"] * 5, headers=[{"h": b"v"}] * 5, timestamps_ms=[5] * 5)
+    began_ms = clock.now_ms()
+    with kind.member(jobs, dead_letter=dead) as group:
+        assert drain(group) == [b"good"]
+    letters = list(dead.read())
+    assert [(one.key, one.value, one.headers[0]) for one in letters] == [(b"k", one, ("h", b"v")) for one in values[:4]]
+    assert min(one.timestamp_ms for one in letters) >= began_ms, "the topic's retention starts with the letter"
+    parsed = [parse_headers(one.headers) for one in letters]
+    assert [one[:4] for one in parsed] == [("jobs", 0, offset, kind.name) for offset in range(4)]
+    bad, surrogate, huge, mute = (one[5] or "" for one in parsed)
+    assert bad == "cannot be decoded: b'bad' cannot be read as Failing: bad (ValueError)"
+    assert ("ann \\ud83d" in surrogate, len(huge), "UnprintableError" in mute) == (True, 4096, True)
+
+
+@pytest.mark.parametrize("settings", [{"cleanup_policy": "compact"}, {"max_message_bytes": MIB - 1}], ids=str)
+def test_a_topic_that_cannot_keep_every_letter_is_refused(store: Store, kind: Kind, settings: dict[str, Any]) -> None:
+    jobs, dead = store.topic("jobs"), store.topic("dead", **settings)
+    with pytest.raises(ConfigError, match=next(iter(settings))), kind.member(jobs, dead_letter=dead):
+        pass
+
+
+def test_no_limit_and_no_later_setting_refuses_a_letter(store: Store, kind: Kind) -> None:
+    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    changes: list[dict[str, Any]] = [
+        {"message_timestamp_before_max_ms": 3_600_000},
+        {"max_message_bytes": 10, "compression_type": "zstd"},
+        {"cleanup_policy": "compact"},
+    ]
+    with kind.member(jobs, dead_letter=dead) as group:
+        for change in changes:
+            jobs.append(bytes(MIB), timestamp_ms=5)
+            dead.alter(**change)
+            assert drain(group) == []
+    assert [(one.key, one.value) for one in dead.read()] == [(None, bytes(MIB))] * 3
+
+
+@pytest.mark.slow
+def test_a_letter_may_exceed_max_commit_bytes(store: Store, kind: Kind) -> None:
+    before = {name: store.settings[name] for name in ("segment_bytes", "max_commit_bytes")}
+    store.alter(segment_bytes=MIB)  # the limit is checked when a commit needs a new segment
+    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    jobs.append_many([bytes(MIB)] * 4)
+    store.alter(max_commit_bytes=MIB)
+    try:
+        with kind.member(jobs, dead_letter=dead) as group:
+            assert drain(group) == []
+    finally:  # all tests share the replicated store
+        store.alter(**before)
+    assert dead.end_offsets() == {0: 4}
+
+
+def test_a_letter_waits_for_a_deleted_topic_and_goes_to_its_successor(store: Store, kind: Kind) -> None:
+    jobs = store.topic("jobs", value=Failing())
+    with kind.member(jobs, dead_letter=store.topic("dead")) as group:
+        store.delete_topic("dead")
+        jobs.append(b"bad")
+        with pytest.raises(UnknownTopicError):
+            drain(group)
+        dead = store.topic("dead")
+        assert drain(group) == []
+    assert [one.value for one in dead.read()] == [b"bad"]
+
+
+@pytest.mark.parametrize("reset", ["earliest", "latest"])
+def test_an_added_partition_is_read_from_its_beginning(store: Store, kind: Kind, reset: str) -> None:
+    jobs = store.topic("jobs", value=str)
+    jobs.append("old")
+    with kind.member(jobs, reset=reset) as group:
+        assert drain(group) == (["old"] if reset == "earliest" else [])
+        jobs.alter(partitions=2)
+        jobs.append("while joined", partition=1)
+        assert drain(group) == ["while joined"]
+    if store.location.startswith("kafka://") and not kind.is_queue and reset == "latest":
+        return  # a new member cannot tell which partitions were added, as docs/how-to/kafka-clusters.md says
+    jobs.alter(partitions=3)
+    jobs.append("while away", partition=2)
+    jobs.append("next", partition=0)
+    with kind.member(jobs, reset=reset) as group:
+        assert drain(group) == ["next", "while away"]
+
+
+def test_only_an_empty_group_is_reset_or_deleted(store: Store, kind: Kind) -> None:
+    jobs, first = store.topic("jobs", value=str), TopicPartition("jobs", 0)
+    jobs.append_many("abc")
+    with kind.member(jobs) as group:
+        assert drain(group) == [*"abc"]
+        with pytest.raises(GroupNotEmptyError):
+            store.alter_offsets(kind.name, {first: 0})
+        with pytest.raises(GroupNotEmptyError):
+            store.delete_group(kind.name)
+    with pytest.raises(kafkalite.OffsetOutOfRangeError):
+        store.alter_offsets(kind.name, {first: 4})
+    store.alter_offsets(kind.name, {first: 1})
+    assert store.groups(kind.name)[0].lag == 2
+    with kind.member(jobs, reset="latest") as group:
+        assert drain(group) == [*"bc"]
+    store.alter_offsets(kind.name, {first: 0})
+    with kind.member(jobs, reset="latest") as group:
+        assert drain(group) == [*"abc"]
+    store.delete_group(kind.name)
+    with kind.member(jobs) as group:
+        assert drain(group) == [*"abc"]
+
+
+def test_a_group_continues_after_removed_records_and_restarts_in_a_recreated_topic(store: Store, kind: Kind) -> None:
+    jobs = store.topic("jobs", value=str)
+    jobs.append("a")
+    with kind.member(jobs) as group:
+        assert drain(group) == ["a"]
+    jobs.append_many("bcd")
+    jobs.delete_records({0: 3})
+    with kind.member(jobs) as group:
+        assert drain(group) == ["d"]
+    store.delete_topic("jobs")
+    jobs = store.topic("jobs", value=str)
+    jobs.append_many("xy")
+    with kind.member(jobs) as group:
+        assert drain(group) == [*"xy"]
+
+
+def test_a_timeout_and_a_stop_end_a_wait(store: Store, kind: Kind) -> None:
+    jobs = store.topic("jobs", value=str)
+    with kind.member(jobs) as group:
+        assert (group.poll(timeout=0.01), list(group.records(until=None, timeout=0.01))) == ([], [])
+        group.stop()
+        assert group.poll(timeout=None) == []
+        jobs.append("a")
+        assert [one.value for one in group.records(until=None, max_records=1)] == ["a"]
+
+
+def test_a_record_that_was_not_confirmed_is_delivered_again(store: Store, kind: Kind) -> None:
+    jobs = store.topic("jobs", value=str)
+    jobs.append_many("ab")
+    with kind.member(jobs) as group:
+        assert [next(group.records()).value for _ in range(2)] == ["a", "a"]
+    with kind.member(jobs) as group:
+        assert drain(group) == [*"ab"]
