@@ -247,7 +247,7 @@ _ROWS: Final = (
             "Whether records of open and aborted transactions are hidden from Kafka clients (Kafka's default is "
             "read_uncommitted)."),
     Setting("group_config", "share_partition_max_record_locks", int, 2000, (100, 4000),
-            "Maximum number of unfinished offsets in flight in a partition. The default counts runs of records instead."),
+            "Maximum number of unfinished offsets in a partition's window. The default counts runs of records."),
     Setting("group_config", "share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
             "How long a member may hold a record before it is redelivered."),
     Setting("group_config", "share_renew_acknowledge_enable", bool, True, (),

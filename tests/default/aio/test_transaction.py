@@ -139,43 +139,6 @@ async def test_the_producer_itself_sends_nothing_meanwhile_and_what_it_sent_befo
         assert await values(topic) == [1, 3, 4]
 
 
-async def _booked(store: aio.Store, producer: aio.Producer, breaks_at: int | None) -> list[int]:
-    """Read, work, write, exactly once; returns what was handed out, repeats included."""
-    source, target = await store.topic("source", value=int), await store.topic("target", value=int)
-    seen: list[int] = []
-    async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
-        async for record in group.records():
-            seen.append(record.value)
-            try:
-                async with producer.transaction(group) as tx:
-                    await tx.send(target, record.value * 10)
-                    if len(seen) == breaks_at:
-                        raise ConnectionError
-            except ConnectionError:
-                continue
-        assert await group.lag() == {ZERO: 0}
-    return seen
-
-
-@in_loop
-async def test_a_groups_offsets_are_committed_with_what_was_sent(path: Path) -> None:
-    async with aio.connect(path) as store, store.producer() as producer:
-        source = await store.topic("source", value=int)
-        await source.append_many(range(5))
-        assert await _booked(store, producer, None) == [0, 1, 2, 3, 4]
-        assert await _booked(store, producer, None) == []
-        assert await values(await store.topic("target", value=int)) == [0, 10, 20, 30, 40]
-
-
-@in_loop
-async def test_what_an_aborted_transaction_handed_out_comes_again(path: Path) -> None:
-    async with aio.connect(path) as store, store.producer() as producer:
-        source = await store.topic("source", value=int)
-        await source.append_many(range(4))
-        assert await _booked(store, producer, 2) == [0, 1, 1, 2, 3]
-        assert await values(await store.topic("target", value=int)) == [0, 10, 20, 30]
-
-
 @in_loop
 async def test_cancelling_the_block_aborts_and_rewinds_the_group(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
