@@ -46,6 +46,7 @@ from kafkalite.errors import (
     StoreBusyError,
     TransactionStateError,
     noted_on,
+    text_of,
 )
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
@@ -305,7 +306,7 @@ class Transaction:
 
     def _end_after(self, error: BaseException) -> None:
         with noted_on(error, "aborting the transaction"):
-            self._abort(f"the transaction was aborted: {error!r}")
+            self._abort(f"the transaction was aborted by {type(error).__name__}: {text_of(error)}")
 
     # Reading
 

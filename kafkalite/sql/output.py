@@ -207,7 +207,7 @@ class RecordOutput:
             parts |= {name: column for name, column in originals if name in self._copied}
         if rows.keys is not None:
             parts["_key"] = rows.keys
-        self._check_limits(parts["_key"], parts["_value"])
+        self._check_limits(parts["_key"], parts["_value"], parts["_headers"])
         return list(zip(*(parts[name] for name in PARTS), partitions, strict=True))
 
     def _headers(self, headers: dict[Any, Any]) -> list[tuple[str, bytes | None]]:
@@ -216,16 +216,25 @@ class RecordOutput:
             for name, value in headers.items()
         ]
 
-    def _check_limits(self, keys: Sequence[bytes | None], values: Sequence[bytes | None]) -> None:
+    def _check_limits(
+        self, keys: Sequence[bytes | None], values: Sequence[bytes | None], headers: Sequence[Any]
+    ) -> None:
         if self._needs_key and None in keys:
             raise QueryError("_key is null, but the target is compacted")
-        size = max(map(len, filter(None, values)), default=0)
+        size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
+        if size > self._max_bytes or any(headers):
+            size = max(map(_record_size, keys, values, headers))
         if size > self._max_bytes:
             raise QueryError(f"the result has {size} bytes, but the target has max_message_bytes={self._max_bytes}")
 
     def retractions(self, keys: Sequence[bytes], _: Callable[[], Sequence[Any]]) -> list[Any]:
         """See `Output`."""
         return [(None, key, NO_TIMESTAMP, (), 0) for key in keys]
+
+
+def _record_size(key: bytes | None, value: bytes | None, headers: Any) -> int:
+    """Return a record's size as `max_message_bytes` counts it."""
+    return len(key or b"") + len(value or b"") + sum(len(name) + len(data or b"") for name, data in headers or ())
 
 
 def _part(name: str, column: str, kind: str) -> str:

@@ -48,6 +48,19 @@ def test_an_exception_aborts(store: kafkalite.Store) -> None:
     assert values(topic) == "d"
 
 
+def test_an_exception_without_a_text_aborts(store: kafkalite.Store) -> None:
+    class MuteError(Exception):
+        def __repr__(self) -> str:
+            raise RuntimeError("no text")
+
+        __str__ = __repr__
+
+    with pytest.raises(MuteError), store.transaction() as transaction:  # noqa: PT012
+        sent = transaction.send(store.topic("t"), b"a")
+        raise MuteError
+    assert isinstance(sent.exception(), TransactionStateError)
+
+
 def test_a_groups_offsets_are_committed_with_the_records(store: kafkalite.Store) -> None:
     source, target = store.topic("source", value=str), store.topic("target", value=str)
     with store.producer() as producer:

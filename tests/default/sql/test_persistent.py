@@ -206,6 +206,14 @@ def test_no_setting_refuses_a_dead_letter_once_the_query_exists(store: kafkalite
     assert [letter.timestamp_ms > 5 for letter in letters.read()] == [True]
 
 
+def test_a_result_whose_key_or_headers_exceed_the_limit_becomes_a_dead_letter(store: kafkalite.Store) -> None:
+    keys, headers = [b"k" * 95, b"k", b"k"], [{}, {"h": b"v" * 95}, {"h": b"v"}]
+    store.topic("orders").append_many([b'{"n":1}'] * 3, keys=keys, headers=headers)
+    store.topic("small", max_message_bytes=100)
+    store.sql("CREATE STREAM small WITH (on_error = 'dead_letter') AS FROM orders")
+    assert (run(store)["small"]["failed"], store.topic("small").end_offsets()) == (2, {0: 1})
+
+
 def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.Store) -> None:
     add(store, None)
     store.sql("CREATE " + TOTALS.replace("AS SELECT", "WITH (on_error = 'skip') AS SELECT"))

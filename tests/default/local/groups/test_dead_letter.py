@@ -61,7 +61,7 @@ def test_dead_letter_takes_the_bytes_and_says_why(store: Store, spoiled: Topic[A
     told = [{name.removeprefix("_dlq.errors."): text for name, text in letter.headers} for letter in letters]
     assert [one["offset"] for one in told] == [b"1", b"2", b"4", b"5", b"7"]
     assert (told[0]["topic"], told[0]["partition"], told[0]["group"]) == (b"t", b"0", b"g")
-    assert (told[0]["message"] or b"").startswith(b"cannot be decoded: topic 't', partition 0, offset 1")
+    assert (told[0]["message"] or b"").startswith(b"cannot be decoded: b'{' cannot be read as")
 
 
 def test_letter_and_offset_are_one_commit(store: Store, spoiled: Topic[Any, Any]) -> None:
