@@ -263,19 +263,19 @@ class LocalShareMember:
 
     def _letters_with_messages(
         self, acknowledgements: Mapping[SharePartitionKey, Sequence[Acknowledgement]]
-    ) -> dict[SharePartitionKey, Letters]:
+    ) -> Mapping[SharePartitionKey, Letters]:
         """Return letters to commit with their rejections. Later, another member could write them without messages."""
-        found: dict[SharePartitionKey, Letters] = {}
+        found: dict[SharePartitionKey, list[tuple[int, int, Sequence[Append]]]] = {}
         size = 0
         for key, some in acknowledgements.items():
             if not (messages := _messages(some)):
                 continue
             target, reader = self._letter_topic(), SharePartitionReader(self._engine, key, self._readers[key].source)
-            found[key] = letters = []
             for offset, count in self._state.delivery_counts(key, messages).items():
                 if size < MAX_LETTER_BYTES:
-                    letters += reader.letters(offset, offset, count, target, self._config.group_id, messages)
-                    size += sum(one.batch.size for one in letters[-1][2])
+                    [letter] = reader.letters(offset, offset, count, target, self._config.group_id, messages)
+                    found.setdefault(key, []).append(letter)
+                    size += sum(one.batch.size for one in letter[2])
         return found
 
     def _send_dead_letters(self, archiving: Mapping[SharePartitionKey, Iterable[Span]], exchange: Exchange) -> None:
