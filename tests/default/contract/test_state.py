@@ -48,6 +48,7 @@ def increment(transaction: kafkalite.Transaction, table: Table, key: str) -> Non
 
 
 @needs_kafkalite
+@pytest.mark.parametrize("connect", ["blocking", pytest.param("asyncio", marks=pytest.mark.full)], indirect=True)
 def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkalite.Store) -> None:
     clicks, counts = store.topic("clicks", partitions=2, key=str), table_of(store, partitions=3)
     for start in range(0, len(PAGES), 2500):

@@ -239,7 +239,7 @@ def test_a_deposed_leader_cannot_settle_what_was_sent_to_its_successor(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: Any, is_retried: bool
 ) -> None:
     commit = Commit([append(topic, b"x")])
-    writer._flight(commit, None).leader_epoch = 7  # as after an attempt there
+    writer._flight(commit, None, 0).leader_epoch = 7  # as after an attempt there
     if not is_retried:
         writer._give_up([writer._flights[commit]], "no response")
     with no_retries(), pytest.raises(KafkaTimeoutError, match="has been deposed"):
