@@ -42,7 +42,6 @@ from kafkalite.formats.schemas.apis.txn_offset_commit import (
     TxnOffsetCommitRequestTopic,
 )
 from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.model import TopicPartition
 from kafkalite.server.server import Server, serve
 from kafkalite.storage.maintenance import transfer
 from kafkalite.system import clock
