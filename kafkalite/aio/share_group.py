@@ -200,10 +200,11 @@ class ShareGroup(Generic[K, V]):
         Args:
             record: An in-flight record of this member.
             delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
-                restarts, and holds up no other record.
+                restarts, and holds up no other record. If retention would remove the record first, it goes to the dead
+                letter topic now, if there is one.
 
         Raises:
-            ConfigError: An argument is not valid.
+            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
@@ -266,6 +267,8 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         self._group = group
         self._begin = begin
         self._timeout = timeout
+        if group._context.is_remote:  # the ends are those of the call, not of the first request
+            self._begin = group._steps.begin(begin).result
         self._reading = begin() if group._steps.is_idle and group._context.can_read_now() else None
         self._left = RECORDS_PER_YIELD
 

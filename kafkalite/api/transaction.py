@@ -47,6 +47,7 @@ from kafkalite.errors import (
     StoreBusyError,
     TransactionStateError,
     noted_on,
+    text_of,
 )
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
@@ -177,6 +178,11 @@ class _Batches:
         self.bytes += MAX_OVERHEAD
         return batch
 
+    def count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
+        """Return how many records the batches so far will append to a log. An expected end offset includes them."""
+        own = (one for one, _, _ in self.all if one.topic is encoder.state and one.log_id == log_id)
+        return sum(one.count or len(one.rows) // ROW for one in own if not one.is_scheduled)
+
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
         batches = [batch for batch, _, _ in self.all if batch.topic is topic and not batch.is_scheduled]
@@ -301,7 +307,7 @@ class Transaction:
 
     def _end_after(self, error: BaseException) -> None:
         with noted_on(error, "aborting the transaction"):
-            self._abort(f"the transaction was aborted: {error!r}")
+            self._abort(f"the transaction was aborted by {type(error).__name__}: {text_of(error)}")
 
     # Reading
 
@@ -568,7 +574,12 @@ class Transaction:
             parts = encoder.by_partition(columns, partition) if columns.values else []
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
             self._check_room(size + batches * MAX_OVERHEAD)
-            if expected_key_offset is not None and parts:
+            if not parts:
+                for one in encoder.expectations_of_nothing(partition, expected_end_offset, expected_key_offset):
+                    self._expectations.append(
+                        one._replace(offset=one.offset - self._batches.count(one.log_id, encoder))
+                    )
+            elif expected_key_offset is not None:
                 log_id = encoder.state.chosen_log(log_ids, parts[0][0])
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
             added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)

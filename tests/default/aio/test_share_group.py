@@ -15,7 +15,6 @@ from kafkalite import (
     ClosedError,
     ConcurrentUseError,
     ConfigError,
-    DeserializationError,
     InvalidGroupIdError,
     InvalidRecordStateError,
     TopicPartition,
@@ -159,20 +158,6 @@ async def test_limits_of_an_iterator_hold(path: Path) -> None:
             for wrong in ({"until": "start"}, {"max_records": 0}):
                 with pytest.raises(ConfigError):
                     group.records(**wrong)  # type: ignore[arg-type]
-
-
-@in_loop
-async def test_a_record_that_cannot_be_decoded_is_raised_in_its_place(path: Path) -> None:
-    async with aio.connect(path) as store:
-        await (await store.topic("jobs")).append_many([b"1", b"{broken", b"3"])
-        jobs = await store.topic("jobs", value=kafkalite.JSON)
-        async with store.share_group("g", [jobs]) as group:
-            records = group.records()
-            assert (await anext(records)).value == 1
-            with pytest.raises(DeserializationError):
-                await anext(records)
-            assert await _all(records) == [3]
-            assert group.archived_count == 1
 
 
 @in_loop

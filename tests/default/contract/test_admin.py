@@ -94,7 +94,8 @@ def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
     orders.append_many([{"item": item, "count": count} for item, count in (("tea", 1), ("jam", 2), ("tea", 4))])
     rows = store.sql("SELECT item, sum(count) FROM orders GROUP BY item ORDER BY item")
     assert [tuple(row) for row in rows] == [("jam", 2), ("tea", 5)]
-    assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
+    if isinstance(orders, kafkalite.Topic):  # asyncio has no `to_arrow`
+        assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
 
 
 @pytest.mark.matrix  # tests/system/sql/test_network.py covers a served store
@@ -138,7 +139,8 @@ def test_a_local_store_has_operations_on_files(store: kafkalite.Store, tmp_path:
 @only(*SERVERS, *CLUSTERS)
 def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy.klite"
-    for call in (store.check, store.compact, partial(store.backup, copy), partial(kafkalite.copy_topics, store, copy)):
+    calls = [store.check, store.compact, partial(store.backup, copy)]
+    for call in [*calls, partial(kafkalite.copy_topics, store, copy)] if isinstance(store, kafkalite.Store) else calls:
         with pytest.raises(UnsupportedError, match="works on the files of a store"):
             call()
     for function in (kafkalite.check, kafkalite.vacuum):
