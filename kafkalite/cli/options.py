@@ -30,6 +30,7 @@ from kafkalite.cli.position import PositionType
 from kafkalite.config import without_login
 
 MAX_SHOWN_TOPICS: Final = 10
+_HIDDEN: Final = r"\1…"
 _CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -132,15 +133,23 @@ def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) ->
     """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
-    with file:
-        lines = [line.strip() for line in file]
+    try:
+        with file:
+            lines = [line.strip() for line in file]
+    except UnicodeDecodeError:
+        raise click.BadParameter(f"the file is not valid {file.encoding}: convert it") from None
     found = {}
     for number, line in enumerate(lines, start=1):
         if line and not line.startswith("#"):
-            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)):
+            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)) or _has_login(*pair.groups()):
                 raise click.BadParameter(f"line {number} is not NAME=VALUE")  # not shown: it may be a password
             found[pair[1]] = pair[2]
     return found
+
+
+def _has_login(name: str, value: str) -> bool:
+    """Return whether a value continues with a password's setting, which an error about the value would show."""
+    return not name.endswith(("password", "config")) and re.search(r"password\s*=", value) is not None
 
 
 def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, str]:
@@ -148,7 +157,7 @@ def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> di
     for value in values:
         name, separator, text = value.partition("=")
         if not separator or not name:
-            raise click.BadParameter(f"{value!r} is not NAME=VALUE")
+            raise click.BadParameter(f"{re.sub(r'(?s)([: ]).+', _HIDDEN, value)!r} is not NAME=VALUE")
         found[name.strip().replace("_", ".")] = text.strip()
     return found
 

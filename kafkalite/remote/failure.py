@@ -46,6 +46,8 @@ MOVING: Final = (
     KafkaError.UNKNOWN_LEADER_EPOCH,
 )
 """A partition or a group is moving to another broker, so a retry will soon succeed."""
+PURGED: Final = client_code("PURGE_QUEUE"), client_code("PURGE_INFLIGHT")
+"""The library has dropped a record, because something else has failed its transaction."""
 _FIRST: Final = {kind.code: kind for kind in reversed(ERRORS) if kind.code is not None}
 """The first error class with each code."""
 KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
@@ -78,8 +80,7 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     client_code("FENCED"): ProducerFencedError,
     client_code("FATAL"): SequenceError,
     client_code("STATE"): TransactionStateError,
-    client_code("PURGE_QUEUE"): TransactionStateError,
-    client_code("PURGE_INFLIGHT"): TransactionStateError,
+    **dict.fromkeys(PURGED, KafkaTimeoutError),
 }
 
 

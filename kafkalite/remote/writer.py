@@ -32,7 +32,7 @@ from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.model import GroupMetadata
 from kafkalite.remote.cluster import ConsumerClient, KafkaCluster, ProducerClient
-from kafkalite.remote.failure import client_code, failure, unsupported
+from kafkalite.remote.failure import PURGED, client_code, failure, unsupported
 from kafkalite.remote.member import KafkaMember
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, disk, lifecycle
@@ -324,11 +324,13 @@ class KafkaWriter:
             _finish(commit, appends)
 
     def _error(self, appends: Sequence[_Sent]) -> KafkaliteError | None:
-        for sent in appends:
-            if sent.errors:
-                what = f"{self._cluster.name}: a record for topic {sent.topic.name!r}, partition {sent.partition}"
-                return failure(sent.errors[0], what)
-        return None
+        errors = [(sent, error) for sent in appends for error in sent.errors]
+        if not errors:
+            return None
+        sent, cause = min(errors, key=lambda one: one[1].code() in PURGED)
+        return failure(
+            cause, f"{self._cluster.name}: a record for topic {sent.topic.name!r}, partition {sent.partition}"
+        )
 
     # Transactions
 
@@ -376,7 +378,7 @@ class KafkaWriter:
             found = self._abort(client, found)
             if found is error:
                 raise
-            raise found from error
+            raise found from None if isinstance(error, OutcomeUnknownError) else error  # that cause would mean unknown
         _finish(commit, appends)
 
     def _abort(self, client: _Client, error: BaseException) -> BaseException:

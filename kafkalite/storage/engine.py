@@ -462,6 +462,7 @@ class Engine:
 
     def refuse_replaced(self) -> None:
         """Raise `StoreGoneError` if the store's path has other contents now, as after a restore."""
+        self.use()
         with contextlib.suppress(CorruptRecordError, NotAStoreError):  # it is being overwritten
             now = superblock.read(self._opened.fd, str(self.place.path)) if self.here() == self.place else None
             if now is not None and now.index_inode == self._opened.superblock.index_inode:

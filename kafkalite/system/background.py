@@ -7,18 +7,22 @@ task. Delivery callbacks run in their producer's own thread, so that a slow one 
 `after` takes no lock, so a signal handler or a finalizer may call it while interrupting another call. Two concurrent
 callers may start two threads; the second runs nothing until the first has exited. Under gevent the thread is a
 `greenlets.Worker`.
+
+The process in which uWSGI loads the application runs no task. It forks at any time, and without Python's hooks, so a
+child would wait forever for the GIL if another thread had it then.
 """
 
 import contextlib
 import heapq
 import itertools
+import sys
 import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` with one that is not thread-safe
 from collections.abc import Callable
 from typing import Final
 
 from kafkalite.log import log
-from kafkalite.system import clock, greenlets
+from kafkalite.system import clock, disk, greenlets
 
 IDLE_SECONDS: Final = 5.0
 HANDOVER_SECONDS: Final = 0.001
@@ -122,10 +126,32 @@ class BackgroundThread:
 
 
 _background = BackgroundThread()
+_postponed: Final[list[tuple[float, Callable[[], object]]]] = []
+
+
+def _is_uwsgi_loader() -> bool:
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid"):
+        return False
+    return not uwsgi.worker_id() and uwsgi.masterpid() in (0, disk.process_id())
+
+
+def resume() -> bool:
+    """Submit the postponed tasks, or return False if it is too early. Without a master, the loader becomes a worker."""
+    if _is_uwsgi_loader():
+        return False
+    while _postponed:
+        with contextlib.suppress(IndexError):  # another thread took the last one
+            due, task = _postponed.pop(0)
+            after(due - clock.monotonic(), task)
+    return True
 
 
 def after(seconds: float, task: Callable[[], object]) -> None:
     """Run `task` once in this process's background thread, `seconds` from now."""
+    if _is_uwsgi_loader():
+        _postponed.append((clock.monotonic() + seconds, task))
+        return
     if _background.is_native and greenlets.is_active():  # it finishes its tasks, which are older than gevent's locks
         _replace()
     _background.after(seconds, task)
@@ -139,6 +165,7 @@ def finish(timeout: float) -> None:
 def forget() -> None:
     """Start without a thread and tasks in a forked child, which does not run the parent's."""
     greenlets.forget()
+    _postponed.clear()
     _replace()
 
 

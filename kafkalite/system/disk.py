@@ -14,7 +14,9 @@ import errno
 import mmap
 import os
 import stat
+from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, cast
 
@@ -233,16 +235,16 @@ def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: i
 
 
 def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written: int) -> None:
-    rest = [memoryview(buffer) for buffer in buffers]
+    rest = deque(map(memoryview, buffers))
     while True:
         position += written
         while rest and written >= len(rest[0]):
-            written -= len(rest.pop(0))
+            written -= len(rest.popleft())
         if not rest:
             return
         rest[0] = rest[0][written:]
         step("write on")
-        written = _pwritev(fd, rest[:IOV_MAX], position)
+        written = _pwritev(fd, list(islice(rest, IOV_MAX)), position)
 
 
 def read(fd: int, size: int, position: int) -> bytes:

@@ -270,7 +270,6 @@ was_fork_unprepared = False
 _wiped: Final = disk.wiped_by_fork()
 same_process: Final = bytearray(1) if _wiped is None else _wiped
 """If its first byte is set, `notice_fork` has nothing to do. Reading it is cheaper than asking for the process id."""
-same_process[0] = _wiped is not None
 _process_id = _starting_id = disk.process_id()
 _starting: Final[dict[int, threading.RLock]] = {}
 
@@ -311,10 +310,14 @@ def hold_for_fork(lock: threading.RLock, owner: _Markable | None = None) -> None
 
 def notice_fork() -> None:
     """Reset what this process has inherited, if it was forked without Python's hooks. Other threads wait for that."""
-    if not same_process[0] and (pid := disk.process_id()) != _process_id:
+    if same_process[0]:
+        return
+    if (pid := disk.process_id()) != _process_id:
         with _starting.setdefault(pid, threading.RLock()):
             if pid != _starting_id:
                 _start_child(is_unprepared=threading.get_ident() not in _held)  # else an earlier hook is calling
+    elif background.resume():
+        same_process[0] = _wiped is not None
 
 
 def _prepare_fork() -> None:
@@ -333,7 +336,7 @@ def _release_held() -> None:
 
 
 def _start_child(*, is_unprepared: bool = False) -> None:
-    global forks, was_fork_unprepared, _starting_id, _process_id
+    global forks, was_fork_unprepared, _starting_id, _process_id  # noqa: PLW0603  (this is a new process)
     if _starting_id == disk.process_id():  # an earlier hook has called kafkalite
         return
     forks, was_fork_unprepared, _starting_id = forks + 1, is_unprepared, disk.process_id()
@@ -349,7 +352,7 @@ def _start_child(*, is_unprepared: bool = False) -> None:
         if (target := reference()) is not None:
             reset(target)
     _release_held()
-    _process_id, same_process[0] = _starting_id, _wiped is not None
+    _process_id = _starting_id
 
 
 # If a signal handler raises, Python abandons the interrupted function, drops the exception, and continues to fork. So

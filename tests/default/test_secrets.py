@@ -44,7 +44,10 @@ def test_errors_of_the_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 def test_errors_of_commands(tmp_path: Path) -> None:
     (file := tmp_path / "login.properties").write_text(f"sasl.password: {SECRET}==\n{SECRET}==\n")
+    (joined := tmp_path / "joined.properties").write_text(f"sasl.mechanism=PLAIN sasl.password={SECRET}\n")
     for arguments in (
+        ["serve", "s.klite", "-c", f"ssl.key.password:{SECRET}"],
+        ["topic", "list", "kafka://host:1", "--command-config", str(joined)],
         *([command, url] for command in ("check", "serve") for url in (URLS[0], URLS[6], URLS[-1])),
         [URLS[0]],
         ["info", "s.klite", URLS[0], URLS[-2]],

@@ -107,7 +107,7 @@ def _columns(data: bytes | memoryview, count: int, budget: Budget) -> Sequence[A
     except (RecordTooLargeError, InvalidRecordError):
         raise
     except (ValueError, msgpack.exceptions.UnpackException) as error:
-        _refuse(f"is not valid MessagePack ({type(error).__name__})")
+        _refuse(f"is not valid MessagePack ({type(error).__name__}), or has over {MAX_BATCH_RECORDS} headers")
     match columns:
         case (tuple(), _, _, _, None) if all(
             one is None or (type(one) is tuple and len(one) == count) for one in columns

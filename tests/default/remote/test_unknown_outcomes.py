@@ -16,6 +16,7 @@ from kafkalite.backend import Commit
 from kafkalite.remote import member as member_module
 from kafkalite.remote.cluster import AdminClient, ConsumerClient
 from kafkalite.remote.commit import CommitWriter
+from kafkalite.remote.failure import client_code
 from kafkalite.remote.share_consumer import ShareConsumer
 from tests.conftest import OpenStore
 from tests.default.remote.test_extensions import TIMEOUT, append, connection, topic, values, writer
@@ -158,6 +159,20 @@ def test_a_kafka_transaction_that_timed_out_is_applied_once(
     with member(plain) as group:
         book(plain, group, lambda: patch("kafkalite.remote.cluster.ProducerClient.commit_transaction", time_out), 10)
     assert booked(served) == PAYMENTS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("codes", [["PURGE_QUEUE", "MSG_TIMED_OUT"], ["PURGE_QUEUE", "PURGE_INFLIGHT"]], ids=" ".join)
+def test_a_kafka_transaction_whose_records_timed_out_can_be_retried(plain: kafkalite.Store, codes: list[str]) -> None:
+    def send(_: object, appends: Any) -> None:
+        for sent, code in zip(appends, codes, strict=True):
+            sent.errors.append(confluent_kafka.KafkaError(client_code(code)))
+
+    topic = plain.topic("t", partitions=2)
+    with patch("kafkalite.remote.writer._Client.send", send), pytest.raises(KafkaTimeoutError):  # noqa: PT012, SIM117
+        with plain.transaction() as transaction:
+            transaction.send(topic, b"0", partition=0)
+            transaction.send(topic, b"1", partition=1)
 
 
 @pytest.mark.parametrize("is_remote", [False, pytest.param(True, marks=pytest.mark.slow)])

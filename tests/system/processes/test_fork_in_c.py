@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import ctypes
 import os
+import pickle
 import signal
 import socket
 import sys
@@ -13,6 +14,7 @@ import traceback
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -101,6 +103,38 @@ def test_every_first_call_reopens_the_store(fork: Fork, tmp_path: Path, has_wipe
 
     for first_call in FIRST_CALLS:
         fork(parent, tmp_path / f"{first_call.__name__}.klite", first_call).result()
+
+
+FIRST_LOOKUPS: list[Callable[[kafkalite.Store, kafkalite.Topic[Any, Any]], object]] = [
+    lambda store, _: store.ping(),
+    lambda store, _: store.flush(),
+    lambda store, _: store.stats(),
+    lambda store, _: store.check(),
+    lambda store, _: store.compact(),
+    lambda store, _: store.groups(),
+    lambda store, _: store.users(),
+    lambda store, _: store.settings,
+    lambda store, _: store.cluster_id,
+    lambda store, _: pickle.dumps(store),
+    lambda store, _: store.backup(f"{store.location}.copy"),
+    lambda store, _: store.share_group("s", "t").__enter__(),
+    lambda store, _: store.consumer_group("g", "t").join(),
+    lambda store, _: store.producer(transactional_id="x"),
+    lambda _, topic: topic.end_offsets(),
+    lambda _, topic: topic.scheduled_count(),
+    lambda _, topic: topic.alter(retention_ms=1),
+]
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_any_call_can_be_the_first(fork: Fork, tmp_path: Path) -> None:
+    def parent() -> None:
+        with kafkalite.connect(tmp_path / "store.klite") as store:
+            topic = store.topic("t")
+            for call in FIRST_LOOKUPS:
+                finish(start_in_c(partial(call, store, topic)))
+
+    fork(parent).result()
 
 
 def test_an_asynchronous_store_works_in_the_child(fork: Fork, place: Path) -> None:
@@ -199,10 +233,12 @@ def test_a_fork_while_another_thread_holds_locks(fork: Fork, place: Path, tmp_pa
 
 
 APPLICATION = """
-import os, kafkalite
+import os, threading, kafkalite
 store = kafkalite.connect("jobs.klite")
 jobs, producer = store.topic("jobs", value=str), store.producer()
 jobs.append("at import")
+store.topic("later").append(b"due", delay=0.001)
+assert threading.active_count() == 1  # another thread may have the GIL at the fork
 
 def application(environment, start_response):
     name = environment["QUERY_STRING"]
@@ -215,7 +251,7 @@ def application(environment, start_response):
 
 @pytest.mark.full
 @pytest.mark.needs("uwsgi")
-@pytest.mark.parametrize("options", [[], ["--master", "--threads", "4"]], ids=["defaults", "threads"])
+@pytest.mark.parametrize("options", [["-p", "4"], ["-p", "4", "--master", "--threads", "4"], ["-p", "1"]], ids=" ".join)
 def test_uwsgi_serves_a_store_that_was_opened_at_import(tmp_path: Path, options: list[str]) -> None:
     (tmp_path / "shop.py").write_text(APPLICATION)
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -226,11 +262,12 @@ def test_uwsgi_serves_a_store_that_was_opened_at_import(tmp_path: Path, options:
         with urllib.request.urlopen(f"http://{address}/?{number}", timeout=PATIENCE_S) as response:
             return bytes(response.read())
 
-    with procs.Child([*command, "--processes", "4", "--home", sys.prefix, *options], cwd=tmp_path) as uwsgi:
-        until(lambda: any("spawned uWSGI worker 4" in line for line in uwsgi.complaints), "the workers")
+    with procs.Child([*command, "--home", sys.prefix, *options], cwd=tmp_path) as uwsgi:
+        until(lambda: any(f"spawned uWSGI worker {options[1]}" in line for line in uwsgi.complaints), "the workers")
         with ThreadPoolExecutor(8) as pool:
-            assert len(set(pool.map(get, range(1200)))) > 1
-        with kafkalite.connect(tmp_path / "jobs.klite") as store:
+            assert len(set(pool.map(get, range(1200)))) > (options[1] != "1")
+        with kafkalite.connect(tmp_path / "jobs.klite", read_only=True) as store:
+            until(lambda: values(store.topic("later")), "a worker to deliver the scheduled record")
             found = values(store.topic("jobs", value=str))
             assert sorted(map(int, found[1:])) == list(range(1200))
             assert not store.check().problems
