@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite import config
@@ -12,6 +11,7 @@ from kafkalite.config import ConfigMapping
 from kafkalite.errors import ConfigError, StorePermissionError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.serde import BatchSerde
+from kafkalite.log import log
 from kafkalite.storage.catalog import check_name
 
 CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
@@ -73,8 +73,13 @@ def check_dead_letter(backend: Backend, name: str, sources: Collection[str]) -> 
         raise ConfigError(f"dead_letter={name!r} is a topic that the group itself reads: use a different topic")
     found = {}
     for one in (name, *sources):
-        with suppress(StorePermissionError, UnknownTopicError):  # its settings are hidden, or it was just deleted
-            found[one] = backend.topics.settings(backend.topics.get(one))
+        try:
+            topic = backend.topics.get(one)  # a kafkalite server reveals these settings to every client of the topic
+            found[one] = topic.settings if topic.overrides else backend.topics.settings(topic)
+        except UnknownTopicError:  # it was just deleted
+            continue
+        except StorePermissionError:
+            log().warning("cannot check that %r keeps dead letters: allow DESCRIBE_CONFIGS on the topic %r", name, one)
     if name in found:
         check_target(name, found.pop(name), found)
 

@@ -20,6 +20,11 @@ def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, M
             f"the dead letter topic {name!r} is compacted, so a letter would replace earlier ones with its key: use "
             "another topic, or set cleanup_policy='delete'"
         )
+    for limit in ("retention_ms", "retention_bytes"):
+        if settings[limit] == 0:
+            raise ConfigError(
+                f"the dead letter topic {name!r} has {limit}=0, so it would keep no letter: increase it, or use -1"
+            )
     for source, other in sources.items():
         if (needed := other["max_message_bytes"]) > settings["max_message_bytes"]:
             raise ConfigError(

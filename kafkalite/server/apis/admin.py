@@ -52,8 +52,10 @@ CLIENT_SETTINGS: Final = (
     "key_index",
     "max_message_bytes",
     "message_timestamp_type",
+    "retention_bytes",
+    "retention_ms",
 )
-"""The settings that a client needs to append and read. It could infer them from the server's behavior anyway."""
+"""The settings that a client needs to append, read and retry. It could infer them from the server's behavior anyway."""
 
 
 async def admin(request: AdminRequest, call: Call) -> AdminResponse:

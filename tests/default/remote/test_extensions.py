@@ -327,10 +327,11 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
 
 
 def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
-    store.topic("t").alter(retention_ms=5)
+    store.topic("t").alter(retention_ms=5, delete_retention_ms=5)
     store.alter_offsets("g", {T0: 0})
     store.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
-    assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | {"retention_ms": -1}
+    hidden = {"delete_retention_ms": 86_400_000}
+    assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | hidden
     assert extensions.groups(connection, ()) == []
     calls: list[tuple[Callable[..., object], tuple[Any, ...]]] = [
         (lambda connection: extensions.refresh(connection, topic, all_settings=True), ()),
