@@ -1,7 +1,7 @@
 """The `ShareMember` of an engine. A server runs the same class for each member that connects through kafka://.
 
 An exchange is one commit that writes acknowledgements and acquires records. More commits follow only for acquired
-offsets that cannot be delivered, and for dead letters without an error message.
+offsets that cannot be delivered, and for the dead letters of records that the member does not hold.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -12,13 +12,14 @@ from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareC
 from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, SharePartitionReader
-from kafkalite.local.share_groups.state import Letters, SharePartitionKey, ShareState, ShareStep
+from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
+from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
 from kafkalite.storage.commit import Append, OwnWrite
+from kafkalite.storage.dead_letter import dead_letter
 from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
@@ -55,6 +56,7 @@ class LocalShareMember:
         """The first offset of an open transaction, and when to try it again (ms since boot)."""
         self._touched: set[SharePartitionKey] = set()
         """The partitions in which the member may hold locks."""
+        self._held = HeldRecords()
         self._turn = 0
 
     def join(self) -> None:
@@ -198,7 +200,7 @@ class LocalShareMember:
         step.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
         if self._config.dead_letter is not None:
             with suppress(UnknownTopicError):  # raised after the acknowledgements are written
-                step.letters = self._letters_with_messages(step.acknowledgements)
+                self._add_letters(step)
         if exchange.max_records:
             keys = self._all_keys()
             self._state.start(keys)
@@ -217,6 +219,8 @@ class LocalShareMember:
         finally:
             if operation.is_done and operation.error is None:
                 exchange.is_settled = True
+                for key, some in step.acknowledgements.items():
+                    self._held.remove(key, some)
                 exchange.refused += [
                     (_partition(key), Acknowledgement(one.first, one.last, one.type)) for key, one in step.refused
                 ]
@@ -228,12 +232,15 @@ class LocalShareMember:
         """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""
         failure: CorruptRecordError | None = None
         undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
+        self._held.trim()
         for key, one in step.taken:
             if max_bytes is not None and max_bytes <= 0 and exchange.acquired:
                 undelivered.setdefault(key, []).append(Acknowledgement(one.first, one.last, AcknowledgeType.RETURN))
                 continue
             result = self._readers[key].read(one, max_bytes)
             exchange.acquired += result.batches
+            if self._config.dead_letter is not None:
+                self._held.add(key, result.batches)
             max_bytes = None if max_bytes is None else max_bytes - result.size
             found = [Acknowledgement(first, last, AcknowledgeType.SKIP) for first, last in result.gaps]
             if result.unread_from is not None:
@@ -261,22 +268,21 @@ class LocalShareMember:
         topic = self._engine.read(Snapshot.topic, topic.name) or topic
         return TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
 
-    def _letters_with_messages(
-        self, acknowledgements: Mapping[SharePartitionKey, Sequence[Acknowledgement]]
-    ) -> Mapping[SharePartitionKey, Letters]:
-        """Return letters to commit with their rejections. Later, another member could write them without messages."""
-        found: dict[SharePartitionKey, list[tuple[int, int, Sequence[Append]]]] = {}
-        size = 0
-        for key, some in acknowledgements.items():
-            if not (messages := _messages(some)):
-                continue
-            target, reader = self._letter_topic(), SharePartitionReader(self._engine, key, self._readers[key].source)
-            for offset, count in self._state.delivery_counts(key, messages).items():
-                if size < MAX_LETTER_BYTES:
-                    [letter] = reader.letters(offset, offset, count, target, self._config.group_id, messages)
-                    found.setdefault(key, []).append(letter)
-                    size += sum(one.batch.size for one in letter[2])
-        return found
+    def _add_letters(self, step: ShareStep) -> None:
+        """Commit letters with their rejections. Later, the error message would be lost, and perhaps the record."""
+        size, target = 0, None
+        for key, some in step.acknowledgements.items():
+            failures = (one for one in some if one.type in (AcknowledgeType.REJECT, AcknowledgeType.RELEASE))
+            for offset, one in self._held.matching(key, failures):
+                count = self._held.delivery_count(key, offset)
+                is_exhausted = count >= self._config.max_delivery_count
+                if size < MAX_LETTER_BYTES and (is_exhausted or one.type is AcknowledgeType.REJECT):
+                    target, columns = target or self._letter_topic(), self._held.columns(key, offset)
+                    message = one.message or (EXHAUSTED if is_exhausted else None)
+                    letter = dead_letter(target, _partition(key), columns, 0, self._config.group_id, count, message)
+                    step.letters.setdefault(key, []).append((offset, offset, [letter]))
+                    step.delivery_counts[key, offset] = count
+                    size += letter.batch.size
 
     def _send_dead_letters(self, archiving: Mapping[SharePartitionKey, Iterable[Span]], exchange: Exchange) -> None:
         """Copy archived records to the dead letter topic. A copy and its record's new state are one commit."""

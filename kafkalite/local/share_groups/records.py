@@ -5,30 +5,33 @@ read once even if its records are acquired one at a time. An offset may have no 
 record's, or compaction or retention removed it. That is reported as a gap, because the member must acknowledge it too.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise, repeat
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import AcquiredBatch, Fetched, Source
+from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
 from kafkalite.errors import (
     CorruptRecordError,
     OffsetOutOfRangeError,
 )
 from kafkalite.formats.records.envelope import Envelope
-from kafkalite.formats.records.native import Columns
+from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.local.share_groups.state import Letters, SharePartitionKey
 from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.storage.commit import Append
 from kafkalite.storage.dead_letter import dead_letter
-from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.storage.encoder import TopicEncoder, header_size
 from kafkalite.storage.engine import Engine
 
 HEADER_BYTES: Final = 4
 """The serialized size of a header besides its name and value."""
 MAX_LETTER_BYTES: Final = 16 << 20
-"""The size at which a commit takes no more dead letters."""
+"""The size at which a commit takes no more dead letters, and at which a member starts to forget held records."""
+HELD_BYTES: Final = 250
+"""The memory that a held record, or one of its headers, needs besides its data."""
 
 
 class ReadResult(NamedTuple):
@@ -43,6 +46,56 @@ class ReadResult(NamedTuple):
     """The damage at `unread_from`."""
     is_undecided: bool = False
     """Whether the record at `unread_from` belongs to an open transaction."""
+
+
+class HeldRecords:
+    """A member's unacknowledged records, for their dead letters: the log may lose a record while it is processed."""
+
+    def __init__(self) -> None:
+        self._rows: dict[SharePartitionKey, dict[int, tuple[bytes | None, bytes | None, HeaderTuple, int, int]]] = {}
+        """Key, value, headers, delivery count and size, by offset."""
+        self._size = 0
+
+    def add(self, key: SharePartitionKey, batches: Iterable[AcquiredBatch]) -> None:
+        """Keep records that were just acquired."""
+        rows = self._rows.setdefault(key, {})
+        for batch in batches:
+            for offset, _, record_key, value, headers in zip(*batch.fetched.columns, strict=True):
+                size = HELD_BYTES + len(record_key or b"") + len(value or b"")
+                if headers:
+                    size += header_size(headers) + HELD_BYTES * len(headers)
+                self._size += size - (rows[offset][-1] if offset in rows else 0)
+                rows[offset] = record_key, value, headers, batch.delivery_count, size
+
+    def trim(self) -> None:
+        """Forget records beyond the limit. One whose lock has expired may never be acknowledged."""
+        for rows in self._rows.values() if self._size > MAX_LETTER_BYTES else ():
+            for offset in list(rows):
+                if self._size > MAX_LETTER_BYTES:
+                    self._size -= rows.pop(offset)[-1]
+
+    def matching(
+        self, key: SharePartitionKey, some: Iterable[Acknowledgement]
+    ) -> Iterator[tuple[int, Acknowledgement]]:
+        """Yield each held offset that is acknowledged, once, with its acknowledgement."""
+        offsets = sorted(self._rows.get(key, ()))
+        for one in some:
+            part = slice(bisect_left(offsets, one.first), bisect_right(offsets, one.last))
+            yield from zip(offsets[part], repeat(one))
+            del offsets[part]
+
+    def delivery_count(self, key: SharePartitionKey, offset: int) -> int:
+        return self._rows[key][offset][3]
+
+    def columns(self, key: SharePartitionKey, offset: int) -> Columns:
+        """Return one record, without its timestamp."""
+        record_key, value, headers, *_ = self._rows[key][offset]
+        return Columns([offset], [0], [record_key], [value], [headers])
+
+    def remove(self, key: SharePartitionKey, some: Iterable[Acknowledgement]) -> None:
+        """Forget acknowledged records."""
+        for offset, _ in self.matching(key, some):
+            self._size -= self._rows[key].pop(offset)[-1]
 
 
 class SharePartitionReader:

@@ -72,7 +72,7 @@ PROBE_MS: Final = 200
 _LOCK: Final = Struct(">QQQHB")
 _BOOT_ID_SIZE: Final = 16
 
-Letters = Sequence[tuple[int, int, Sequence[Append]]]
+Letters = list[tuple[int, int, Sequence[Append]]]
 """First and last offset of archived records, and the appends that copy them to the dead letter topic."""
 
 
@@ -120,7 +120,9 @@ class ShareStep:
     """The owner leaves the group."""
     is_atomic: bool = False
     """A partition's acknowledgements succeed or fail together; see `Acknowledge`."""
-    letters: Mapping[SharePartitionKey, Letters] = field(default_factory=dict)
+    letters: dict[SharePartitionKey, Letters] = field(default_factory=dict)
+    delivery_counts: dict[tuple[SharePartitionKey, int], int] = field(default_factory=dict)
+    """Of the owner's own records among `letters`. Those are written even if the log start offset has passed them."""
     taken: list[Taken] = field(default_factory=list)
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
     archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
@@ -273,13 +275,6 @@ class ShareState:
         """Return the high watermark of each share partition."""
         return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
 
-    def delivery_counts(self, key: SharePartitionKey, offsets: Iterable[int]) -> dict[int, int]:
-        """Return the delivery count of each of these records that the owner holds."""
-        own = [
-            one for one in _locks_of(self._engine.read(Snapshot.share_locks, key.state_key)) if one.owner == self.owner
-        ]
-        return {offset: one.delivery_count for offset in offsets for one in own if one.first <= offset <= one.last}
-
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
         """Return the group's progress in each share partition."""
         found: dict[SharePartitionKey, Progress] = {}
@@ -365,7 +360,9 @@ class ShareState:
         now_ms = clock.boot_ms()
         outputs = partition.step(Tick(), now_ms)
         if acknowledgements := step.acknowledgements.get(key):
-            outputs += partition.step(Acknowledge(self.owner, acknowledgements, step.is_atomic), now_ms)
+            start = snapshot.log_start_offset(key.log_id)  # removed records are not delivered again: refuse none
+            current = [one._replace(first=max(one.first, start)) for one in acknowledgements if one.last >= start]
+            outputs += partition.step(Acknowledge(self.owner, current, step.is_atomic), now_ms)
         gone = self._dead(partition)
         if key in step.leaves:
             gone |= {self.owner}
@@ -428,6 +425,9 @@ class ShareState:
         for first, last, letters in step.letters.get(key, ()):
             if any(span.first <= first and last <= span.last for span in partition.archiving()):
                 outputs += partition.step(Archive([(first, last)]), now_ms)
+                appends += letters
+            elif (key, first) in step.delivery_counts and first < snapshot.log_start_offset(key.log_id):
+                outputs.append(Archived(first, last, step.delivery_counts[key, first]))
                 appends += letters
         left = partition.archiving()
         if left:

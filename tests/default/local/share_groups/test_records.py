@@ -12,6 +12,7 @@ from kafkalite import (
     Topic,
 )
 from kafkalite.api.store import engine_of
+from kafkalite.backend import Exchange
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader
@@ -252,6 +253,36 @@ def test_records_deleted_under_the_group_are_done(store: Store, jobs: Topic[byte
         assert [record.value for record in group.poll()] == [5, 6, 7, 8, 9]
         assert group.poll(timeout=0) == []
         assert lag(group) == 0
+
+
+@pytest.mark.parametrize("removal", ["compaction", "deletion"])
+@pytest.mark.parametrize("outcome", ["reject", "release"])
+def test_a_failed_job_gets_its_letter_after_its_record_is_removed(store: Store, removal: str, outcome: str) -> None:
+    topic, dead = store.topic("jobs", cleanup_policy="compact,delete"), store.topic("dead")
+    topic.append(b"old", key=b"k", headers={"h": b"v"})
+    with store.share_group("g", topic, dead_letter=dead, max_delivery_count=1) as group:
+        [job] = group.poll()
+        topic.append(b"new", key=b"k")
+        if removal == "compaction":
+            store.compact()
+        else:
+            topic.delete_records({0: 1})
+        assert [one.value for one in topic.read()] == [b"new"]
+        getattr(group, outcome)(job)
+        group.commit()
+        assert group.archived_count == 1
+    assert [(one.key, one.value, one.headers[0]) for one in dead.read()] == [(b"k", b"old", ("h", b"v"))]
+
+
+def test_a_member_holds_a_limited_number_of_bytes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.local.share_groups.records.MAX_LETTER_BYTES", 3000)
+    topic = store.topic("jobs")
+    topic.append_many([bytes(1000)] * 10)
+    with store.share_group("g", topic, dead_letter=store.topic("dead")) as group:
+        member: Any = group._acquisitions.member
+        for _ in range(10):  # a client that never acknowledges
+            member.exchange(Exchange({}, 1))
+        assert [list(rows) for rows in member._held._rows.values()] == [[7, 8, 9]]
 
 
 def test_deleted_topic_is_said(store: Store, jobs: Topic[bytes, int]) -> None:
