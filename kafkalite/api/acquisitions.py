@@ -15,6 +15,7 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -28,7 +29,7 @@ from kafkalite.backend import (
     ShareEnds,
     Source,
 )
-from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError
+from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError, KafkaliteError
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.log import log
 from kafkalite.model import Record, ShareRecord, TopicPartition
@@ -250,7 +251,10 @@ class Acquisitions:
 
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
-        if self._exchange(max_records, ends).acquired:
+        if acquired := self._exchange(max_records, ends).acquired:
+            for topic in {one.fetched.source.topic for one in acquired}:
+                with suppress(KafkaliteError):  # a release needs the current retention, and must not block
+                    self._backend.topics.recent(topic)
             return True
         return self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
 
