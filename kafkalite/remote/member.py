@@ -77,11 +77,10 @@ class KafkaMember:
         self._writer = writer
         self.group_id = group_id
         self._name = f"{cluster.name}: group {group_id!r}"
-        self.has_forfeited = False
         self._cluster = cluster
         self._catalog = topics
         self._config = config
-        self._is_leaving = self._has_tried = False
+        self.has_forfeited = self._is_leaving = self._has_tried = False
         self._subscription = subscription
         self._reset = settings["auto_offset_reset"]
         self._commits = settings["enable_auto_commit"]
@@ -99,6 +98,7 @@ class KafkaMember:
         self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
+        self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
         self._runs: deque[Fetched] = deque()
         self._delivered: dict[PartitionKey, Fetched] = {}
         """The most recently delivered records of each partition."""
@@ -290,6 +290,8 @@ class KafkaMember:
             self._latest_starts.pop(key, None)
             self.sought[key] = self._committed[key] = first
         self._topics[topic.name] = topic
+        if self._end_ids.get(topic.name) != topic.topic_id:
+            self._end_ids.pop(topic.name, None)
 
     def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
         for event in events:
@@ -338,6 +340,7 @@ class KafkaMember:
         topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
         if any(topic.name not in self._names for topic in topics):
             self._subscribe()
+        self._end_ids = {topic.name: topic.topic_id for topic in topics}
         known = self._original | self.owned.keys()
         if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
             with suppress(KafkaliteError):  # in a classic group, only new metadata starts the rebalance
@@ -373,6 +376,7 @@ class KafkaMember:
 
     def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
+        ends = {key: end for key, end in ends.items() if key[0] in self._end_ids}
         queued = {_key_of_run(run): run.columns.offsets[0] for run in reversed(self._runs)}  # past transaction markers
         if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
             return False
@@ -389,9 +393,16 @@ class KafkaMember:
             return False
         others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
         taken = {*self.owned, *((one.topic, one.partition) for keys in others for one in keys)}
-        wanted = (key for key in ends if key[0] in self._names)
+        missing = {key[0] for key in ends if key[0] in self._names and key not in taken}
         has_joined = len(others) < len(group.members)
-        return has_joined and group.state is ConsumerGroupState.STABLE and taken.issuperset(wanted)
+        return has_joined and group.state is ConsumerGroupState.STABLE and all(map(self._is_deleted, missing))
+
+    def _is_deleted(self, name: str) -> bool:
+        """Return whether a topic was deleted since `end_offsets`, even if a new one has its name."""
+        try:
+            return self._catalog.get(name).topic_id != self._end_ids[name]
+        except UnknownTopicError:
+            return True
 
     def take(
         self, partition: PartitionKey, max_records: int | None, ends: Mapping[PartitionKey, int] | None
