@@ -33,7 +33,11 @@ class CheckedBatch(NamedTuple):
 
 
 def check(
-    batch: bytes | memoryview, max_record_bytes: int, budget: Budget, max_compressed_bytes: int = MAX_RECORD_BYTES
+    batch: bytes | memoryview,
+    max_record_bytes: int,
+    budget: Budget,
+    max_compressed_bytes: int = MAX_RECORD_BYTES,
+    max_headers: int = MAX_BATCH_RECORDS,
 ) -> CheckedBatch:
     """Validate a whole batch. `max_compressed_bytes` limits each record if the batch is compressed.
 
@@ -55,7 +59,7 @@ def check(
         )
     max_bytes = limits.MAX_EXPANSION * max_record_bytes + limits.RECORD_FRAMING_BYTES * header.count
     data = _decompressed(header.codec, payload, max_bytes, budget)
-    values, keys, deltas, headers = _columns(data, header.count, budget)
+    values, keys, deltas, headers = _columns(data, header.count, budget, max(max_headers, MAX_BATCH_RECORDS))
     pairs = _header_pairs(headers or ())
     if not {*map(type, values), *map(type, keys or ()), *(type(value) for _, value in pairs)} <= _RAW:
         _refuse("has keys, values or header values that are not bytes")
@@ -86,7 +90,7 @@ def _decompressed(codec: int, payload: memoryview, max_bytes: int, budget: Budge
     return data
 
 
-def _columns(data: bytes | memoryview, count: int, budget: Budget) -> Sequence[Any]:
+def _columns(data: bytes | memoryview, count: int, budget: Budget, max_items: int) -> Sequence[Any]:
     """Return values, keys, timestamp deltas and headers. Each has `count` items; all but the values may be None."""
 
     def charge(array: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -101,7 +105,7 @@ def _columns(data: bytes | memoryview, count: int, budget: Budget) -> Sequence[A
         unpacker.skip()  # without allocating, so that an array cannot announce items that it lacks
         columns = msgpack.unpackb(
             data, use_list=False, list_hook=charge, object_hook=lambda _: _refuse("has a map"),
-            ext_hook=lambda *_: _refuse("has an extension type"), max_array_len=MAX_BATCH_RECORDS, max_map_len=0,
+            ext_hook=lambda *_: _refuse("has an extension type"), max_array_len=max_items, max_map_len=0,
             max_ext_len=0,
         )  # fmt: skip
     except (RecordTooLargeError, InvalidRecordError):

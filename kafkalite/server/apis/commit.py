@@ -13,9 +13,12 @@ from kafkalite.errors import (
     ConfigError,
     InvalidRecordError,
     InvalidRequestError,
+    InvalidTimestampError,
     KafkaliteError,
+    NotEnoughReplicasError,
     NotLeaderError,
     RecordTooLargeError,
+    TopicSettingsError,
     UnknownPartitionError,
 )
 from kafkalite.formats.records import compression, envelope, native_check
@@ -61,6 +64,13 @@ from kafkalite.storage.quotas import PRODUCER
 from kafkalite.system import clock
 
 FindTopic = Callable[[str, bytes, AclOperation], TopicState]
+_BROKEN_RULES = (
+    InvalidRecordError,
+    InvalidTimestampError,
+    NotEnoughReplicasError,
+    RecordTooLargeError,
+    TopicSettingsError,
+)
 
 
 async def commit(request: CommitRequest, call: Call) -> CommitResponse:
@@ -134,7 +144,7 @@ def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget
         return
     try:
         checked = [
-            _append(batch, target.topic, _checked(batch, target.topic, pending, call, budget), call, now_ms)
+            _checked(batch, target.topic, pending, call, budget, now_ms)
             for batch, target in zip(data.batches, pending.targets, strict=True)
         ]
         pending.appends, pending.added_bytes = [one for one, _ in checked], sum(size for _, size in checked)
@@ -184,8 +194,10 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     ]
 
 
-def _checked(batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget) -> CheckedBatch:
-    """Validate a batch, and the sizes and keys of its records unless it is a dead letter."""
+def _checked(
+    batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
+) -> tuple[Append, int]:
+    """Validate a batch, and return its `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
     try:
         checked = native_check.check(
             batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
@@ -194,17 +206,20 @@ def _checked(batch: CommitBatch, topic: TopicState, pending: PendingCommit, call
             raise too_large(topic, checked.oversized)
         if topic.is_compacted and None in checked.keys:
             raise missing_key(topic)
-    except (InvalidRecordError, RecordTooLargeError):
-        sources = [source for one in pending.offsets for source in one.topics]
-        if not sources or (letter := checked_letter(call.broker.engine, batch.records, sources, budget)) is None:
+        append, row_bytes = _append(batch, topic, checked, now_ms)
+        if topic.has_append_rules:
+            append_rules.check_native(topic, append.batch, len(call.brokers.addresses), append.due_ms)
+            check_replicas(topic, len(call.brokers.in_sync))
+    except _BROKEN_RULES:
+        sources = [] if batch.due_ms else [source for one in pending.offsets for source in one.topics]
+        if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
             raise
-        return letter
-    return checked
+        header = letter.envelope._replace(base_timestamp=now_ms)
+        return _append(batch, topic, letter._replace(envelope=header, max_timestamp=now_ms), now_ms)
+    return append, row_bytes
 
 
-def _append(
-    batch: CommitBatch, topic: TopicState, checked: CheckedBatch, call: Call, now_ms: int
-) -> tuple[Append, int]:
+def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms: int) -> tuple[Append, int]:
     """Apply the topic's current state to a batch. Header fields that the store relies on are derived.
 
     Also return the size of its rows in the log of delayed records, which are never compressed.
@@ -225,9 +240,6 @@ def _append(
         attributes, max_timestamp = attributes | LOG_APPEND_TIME, now_ms
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
     due_ms = _due_times(batch, header.count)
-    if topic.has_append_rules:
-        append_rules.check_native(topic, sealed, len(call.brokers.addresses), due_ms)
-        check_replicas(topic, len(call.brokers.in_sync))
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
     row_bytes = size + header.count * (len(queue_of(topic)) + SUFFIX.size) if due_ms else 0
     return Append(batch.log_id, sealed, topic, expected, due_ms), row_bytes

@@ -1,5 +1,6 @@
 """The rules that consumer groups and share groups have in common."""
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -87,7 +88,11 @@ def test_a_letter_has_the_record_its_origin_and_any_error_text(store: Store, kin
     assert ("ann \\ud83d" in surrogate, len(huge), "UnprintableError" in mute) == (True, 4096, True)
 
 
-@pytest.mark.parametrize("settings", [{"cleanup_policy": "compact"}, {"max_message_bytes": MIB - 1}], ids=str)
+@pytest.mark.parametrize(
+    "settings",
+    [{"cleanup_policy": "compact"}, {"max_message_bytes": MIB - 1}, {"retention_ms": 0}, {"retention_bytes": 0}],
+    ids=str,
+)
 def test_a_topic_that_cannot_keep_every_letter_is_refused(store: Store, kind: Kind, settings: dict[str, Any]) -> None:
     jobs, dead = store.topic("jobs"), store.topic("dead", **settings)
     with pytest.raises(ConfigError, match=next(iter(settings))), kind.member(jobs, dead_letter=dead):
@@ -97,7 +102,7 @@ def test_a_topic_that_cannot_keep_every_letter_is_refused(store: Store, kind: Ki
 def test_no_limit_and_no_later_setting_refuses_a_letter(store: Store, kind: Kind) -> None:
     jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
     changes: list[dict[str, Any]] = [
-        {"message_timestamp_before_max_ms": 3_600_000},
+        {"message_timestamp_before_max_ms": 0, "min_insync_replicas": 4},
         {"max_message_bytes": 10, "compression_type": "zstd"},
         {"cleanup_policy": "compact"},
     ]
@@ -107,6 +112,37 @@ def test_no_limit_and_no_later_setting_refuses_a_letter(store: Store, kind: Kind
             dead.alter(**change)
             assert drain(group) == []
     assert [(one.key, one.value) for one in dead.read()] == [(None, bytes(MIB))] * 3
+
+
+def test_a_record_that_is_removed_while_it_is_processed_gets_its_letter(store: Store, kind: Kind) -> None:
+    class Trimming(Failing):
+        def deserialize(self, data: bytes | None) -> bytes:
+            if data == b"bad":
+                other.topic("jobs").delete_records({0: 1})
+            return super().deserialize(data)
+
+    jobs, dead = store.topic("jobs", value=Trimming()), store.topic("dead")
+    jobs.append(b"bad", key=b"k")
+    with kafkalite.connect(store.location) as other, kind.member(jobs, dead_letter=dead) as group:
+        dead.alter(max_message_bytes=10)
+        assert drain(group) == []
+        group.commit()
+    assert [(one.key, one.value) for one in dead.read()] == [(b"k", b"bad")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_recreated", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_reading_to_the_end_stops_if_the_topic_is_deleted(store: Store, is_recreated: bool) -> None:
+    jobs = store.topic("jobs")
+    for _ in range(40):  # more than a client fetches ahead
+        jobs.append(os.urandom(300_000))
+    with store.consumer_group(uuid4().hex, jobs) as group:
+        records = group.records(until="end")
+        next(records)
+        store.delete_topic("jobs")
+        if is_recreated:
+            store.topic("jobs").append(b"new")
+        assert len(list(records)) < 40
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Only a true dead letter is exempt from its topic's limits."""
+"""The dead letters of remote clients. Only a true one is exempt from its topic's limits."""
 
 from typing import Any
 
@@ -6,6 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.formats.records.dead_letter import MAX_ADDED_BYTES, letter_headers
+from kafkalite.system import clock
 from tests.conftest import OpenStore
 
 pytestmark = pytest.mark.slow
@@ -37,5 +38,40 @@ def test_a_forged_letter_is_refused(open_store: OpenStore) -> None:
         for place, record in forgeries:
             with pytest.raises(kafkalite.RecordTooLargeError):
                 send(*place, **record)
-        send()
-    assert [letter.value for letter in dead.read()] == [value]
+        send(timestamps_ms=[5])
+        served.topic("jobs").delete_records({0: 1})
+        with pytest.raises(kafkalite.RecordTooLargeError):
+            send(values=[bytes(MAX_ADDED_BYTES + 10)])
+    assert [(letter.value, letter.timestamp_ms > 5) for letter in dead.read()] == [(value, True)]
+
+
+def test_a_letter_may_have_more_headers_than_a_record(open_store: OpenStore) -> None:
+    served = open_store(":memory:")
+    served.topic("jobs").append(b"x", headers=[("h", b"")] * 99_999)
+    dead = served.topic("dead")
+    with (
+        kafkalite.serve(served, port=0) as server,
+        kafkalite.connect(f"kafka://{server.bootstrap}") as store,
+        store.consumer_group("g", "jobs", value=kafkalite.JSON, dead_letter="dead") as group,
+    ):
+        assert list(group.records()) == []
+    assert dead.end_offsets() == {0: 1}
+
+
+def test_a_worker_with_minimal_rights_knows_the_current_retention(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kafkalite.remote.server.METADATA_SECONDS", -1)
+    served = open_store(":memory:")
+    jobs, dead = served.topic("jobs"), served.topic("dead", cleanup_policy="compact")
+    rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]
+    served.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *one) for one in rights))
+    with kafkalite.serve(served, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:
+        with pytest.raises(kafkalite.ConfigError, match="is compacted"):
+            store.share_group("g", "jobs", dead_letter="dead")
+        dead.alter(cleanup_policy="delete")
+        with store.share_group("g", "jobs", dead_letter="dead") as group:
+            jobs.alter(retention_ms=3_600_000)
+            jobs.append(b"job", timestamp_ms=clock.now_ms() - 3_000_000)
+            group.release(next(group.records()), delay=1000)
+    assert [letter.value for letter in dead.read()] == [b"job"]
