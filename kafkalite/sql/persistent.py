@@ -1,7 +1,7 @@
 """One run of a persistent query: it writes the changes to the target topic exactly once.
 
 Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
-that was killed therefore continues where it stopped.
+that was killed therefore continues where it stopped. A chunk with many dead letters takes several transactions.
 """
 
 from collections import Counter
@@ -47,6 +47,9 @@ COUNTS: Final = ("read", "written", "late", "failed", "invalid")
 PROGRESS_COLUMNS: Final = ("read", "written", "lag", "late", "failed", "invalid")
 MAX_MESSAGE_CHARACTERS: Final = 1000
 """The limit of an error's text in a dead letter or a checkpoint."""
+MAX_LETTER_BYTES: Final = 256 << 10
+"""The dead letters of one transaction, unless there is only one: a quarter of the lowest `max_commit_bytes`."""
+LETTER_OVERHEAD: Final = 200
 STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_retention_ms": 3_600_000}
 
 
@@ -239,6 +242,7 @@ class Run:
         definition, counts = self._definition, Counter[str]()
         records: list[Any] = []
         letters: list[Any] = []
+        letter_bytes = 0
         for step in steps:
             if step.error is not None and definition.on_error == "raise":
                 if step.records is not None and counts["read"] and not is_atomic:
@@ -249,7 +253,13 @@ class Run:
                 )
             if step.error is not None:
                 self._warn_once("failed", counts, f"left out {step.error}")
-                letters += self._letters(step.records, step.error)
+                new = self._letters(step.records, step.error)
+                size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(one)) for one in new)
+                if new and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
+                    self._commit(records, letters, counts)  # the failing record has changed no state or position yet
+                    records, letters, counts, letter_bytes = [], [], Counter(), 0
+                letters += new
+                letter_bytes += size
             if step.invalid:
                 self._warn_once("invalid", counts, f"read null for a value that does not fit: {step.invalid[0]}")
             records += step.changes

@@ -206,6 +206,20 @@ def test_no_setting_refuses_a_dead_letter_once_the_query_exists(store: kafkalite
     assert [letter.timestamp_ms > 5 for letter in letters.read()] == [True]
 
 
+def test_dead_letters_are_divided_to_fit_max_commit_bytes(store: kafkalite.Store) -> None:
+    add(store, *["1", "x" * 300_000] * 4)
+    store.alter(max_commit_bytes=1 << 20)
+    store.sql(f"CREATE {CAST.format('dead_letter')}")
+    assert [run(store)["out"][count] for count in ("read", "written", "failed")] == [8, 4, 4]
+    assert values(store, "out") == [{"n": 1}] * 4
+    assert [dict(one.headers)["_dlq.errors.offset"] for one in store.topic("out.dlq").read()] == [
+        b"1",
+        b"3",
+        b"5",
+        b"7",
+    ]
+
+
 def test_a_result_whose_key_or_headers_exceed_the_limit_becomes_a_dead_letter(store: kafkalite.Store) -> None:
     keys, headers = [b"k" * 95, b"k", b"k"], [{}, {"h": b"v" * 95}, {"h": b"v"}]
     store.topic("orders").append_many([b'{"n":1}'] * 3, keys=keys, headers=headers)
