@@ -35,16 +35,17 @@ from kafkalite.errors import (
     InvalidTopicError,
     UnknownTopicError,
 )
-from kafkalite.formats.records.dead_letter import HEADER_PREFIX, parse_headers
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.serde import JSON
 from kafkalite.model import Record
 from kafkalite.storage.catalog import check_name
+from kafkalite.storage.encoder import header_size
 from kafkalite.system import clock
 
 MAX_BYTES: Final = 1 << 20
 """The approximate size of the letters that one transaction resends or skips."""
 LETTER_BYTES: Final = 100
-"""What each letter counts for besides its value. This also limits the size of a record of skipped offsets."""
+"""What each letter counts for besides its data. This also limits the size of a record of skipped offsets."""
 RETRY_SECONDS: Final = 0.2
 MAX_STALL_SECONDS: Final = 120.0
 """How long to wait for a member that commits nothing. Apache Kafka needs up to 70 seconds to clean up after a crash."""
@@ -338,24 +339,26 @@ class _Resender:
         sent: Counter[str] = Counter()
         skipped: defaultdict[int, list[int]] = defaultdict(list)
         size = lost = 0
+        room = transaction._max_bytes - self._letters._state.max_record_bytes - MAX_ADDED_BYTES  # for the last letter
+        max_bytes = min(MAX_BYTES, max(0, room // 2))
         for records in some:
             for record in records:
                 if record is None:
                     lost += 1
                     continue
-                size += LETTER_BYTES + len(record.value or b"")
+                size += LETTER_BYTES + len(record.key or b"") + len(record.value or b"") + header_size(record.headers)
                 letter, rejected = _letter(record), self._rejected[record.partition]
                 if record.offset not in rejected and (self._where is None or self._where(letter)):
                     sent[self._send(transaction, letter)] += 1
                 else:
                     rejected.add(record.offset)
                     skipped[record.partition].append(record.offset)
-            if size > MAX_BYTES:
+            if size > max_bytes:
                 break
         for partition, offsets in skipped.items():
             listing = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
             transaction.send(self._listings, listing, partition=0)
-        return sent, lost, size > MAX_BYTES
+        return sent, lost, size > max_bytes
 
     def _send(self, transaction: Transaction, letter: DeadLetter) -> str:
         """Add a letter to a transaction, and return its destination."""

@@ -80,7 +80,7 @@ def test_an_error_keeps_earlier_transactions(
     error: type[Exception],
     text: str,
 ) -> None:
-    monkeypatch.setattr(module, "MAX_BYTES", module.LETTER_BYTES + 1)  # two letters in a transaction
+    monkeypatch.setattr(module, "MAX_BYTES", 2 * module.LETTER_BYTES)  # two letters in a transaction
     orders = store.topic("orders")
     store.topic("failed").append_many([b"a", b"b", b"c", b"d", b"e"], headers=[*[SOURCE] * 3, headers, SOURCE])
     with pytest.raises(error, match=text):
@@ -141,3 +141,11 @@ def test_a_filter_is_asked_once_for_each_letter(store: kafkalite.Store) -> None:
     store.topic("failed").delete_records({0: 2})
     assert values(store) == [b"c"]
     assert [kafkalite.resend(store, "failed") for _ in range(2)] == [({"orders": 1}, 0, 1), ({}, 0, 0)]
+
+
+def test_resend_fits_its_transactions_into_max_commit_bytes(store: kafkalite.Store) -> None:
+    jobs, keys = store.topic("big"), [bytes(size) for size in (400_000, 400_001, 900_000)]
+    store.topic("big.dead").append_many([b"v"] * 3, keys=keys)
+    store.alter(max_commit_bytes=1 << 20)
+    assert kafkalite.resend(store, "big.dead", to="big").sent == {"big": 3}
+    assert [one.key for one in jobs.read()] == keys
