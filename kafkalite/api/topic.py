@@ -111,7 +111,8 @@ class Topic(Generic[K, V]):
 
         Adding partitions does not move existing records, so new records of a key may go to a different partition than
         its earlier ones; use `repartition` to keep them together. Groups and readers that follow the topic read new
-        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends.
+        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends. In a
+        replicated store, appends to all topics pause while the followers build their index.
 
         Args:
             partitions: The new total number of partitions, or `None` to leave it unchanged.

@@ -179,7 +179,11 @@ class Shipper:
                 f"is the backup of another store (id {found.store_id.hex()}, and {path} has "
                 f"{engine.journal.store_id.hex()}): restore that store, or choose another URL"
             )
-        elif is_replica and (now.era, now.tail) < (found.era, found.end.position):
+        elif (
+            is_replica
+            and now.era // RESTORE_ERAS == found.era // RESTORE_ERAS
+            and (now.era, now.tail) < (found.era, found.end.position)
+        ):
             raise BackupConflictError(
                 f"{url} has later commits than {path}, from leader epoch {found.era}: this host no longer "
                 "leads. If the replicated store was recreated from an older copy, choose another URL"

@@ -27,6 +27,8 @@ from kafkalite.system.clock import Deadline
 START_SECONDS: Final = 5.0
 MAX_BACKOFF: Final = 30.0
 """Seconds between two attempts after repeated failures."""
+ROLE_SECONDS: Final = 0.1
+"""How often the uploader of a replica checks for a change of leader."""
 FATAL: Final = (BackupConflictError, ClosedError, ConfigError, StoreGoneError, StoreVersionError)
 
 
@@ -77,6 +79,9 @@ class Uploader:
         self._closing = Deadline(None)
         self._process = disk.process_id()
         self._error: Exception | None = None
+        self._refusal = ""
+        self._role: tuple[bool, int] | None = None
+        """Whether the store followed at the last step, and its era."""
         self._failures = 0
         self._is_complete = False
 
@@ -124,6 +129,11 @@ class Uploader:
     def error(self) -> Exception | None:
         """The error that has stopped the uploader for good, such as a `BackupConflictError`; otherwise None."""
         return self._error
+
+    @property
+    def refusal(self) -> str:
+        """Why the URL refuses the leader of a replicated store, which keeps trying; otherwise empty."""
+        return self._refusal
 
     def close(self, timeout: float | None = 10.0) -> bool:
         """Upload the last commits, and stop the background thread. If that fails, it is logged.
@@ -173,18 +183,33 @@ class Uploader:
         with self._stepping:
             if self._error is not None:
                 raise self._error
-            if self._engine.is_following:
-                self._shipper.hand_over()
-                return True
             try:
-                return self._shipper.step()
+                self._role = self._current_role()
+                if self._engine.is_following:
+                    self._refusal = ""
+                    self._shipper.hand_over()
+                    return True
+                is_done, self._refusal = self._shipper.step(), ""
             except FATAL as error:
                 if self._engine.replica[0] and not isinstance(error, ClosedError):
                     self._shipper.forget_bucket()
+                    self._refusal = f"its backup is refused: {error}"
                 else:
                     disk.release_files(error)
                     self._error = error
                 raise
+            return is_done
+
+    def _current_role(self) -> tuple[bool, int]:
+        return self._engine.is_following, self._engine.positions().era
+
+    def _pause(self, seconds: float) -> None:
+        """Wait until the next step is due. In a replica, that is also when an epoch opens or its leader steps down."""
+        deadline, is_replica = Deadline(seconds), bool(self._engine.replica[0])
+        with contextlib.suppress(KafkaliteError):  # the next step reports it
+            while not self._stopping.wait(min(deadline.left(), ROLE_SECONDS) if is_replica else seconds):
+                if not is_replica or deadline.passed() or self._current_role() != self._role:
+                    return
 
     def _resume(self) -> Exception | None:
         """Read the bucket, and return the error. The next step would meet it again."""
@@ -216,7 +241,7 @@ class Uploader:
                 self._report(error)
                 if is_last or self._error is not None:
                     return
-                self._stopping.wait(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
+                self._pause(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
                 continue
             if self._failures and not self._engine.is_following:
                 log().info("the backup %s works again", self._bucket.url)
@@ -224,7 +249,7 @@ class Uploader:
             if is_done:
                 last_rounds -= is_last
                 self._is_complete = not last_rounds
-                self._stopping.wait(pause.left())
+                self._pause(pause.left())
 
     def _report(self, error: Exception) -> None:
         """Log the 1st, 2nd, 4th … failure in a row, and the last one."""

@@ -15,7 +15,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.output import note, print_facts, print_json, size
 from kafkalite.cli.service import ServiceCommand, showing_log
-from kafkalite.cli.uploading import MakeUploader, uploader_for, uploader_options
+from kafkalite.cli.uploading import MakeUploader, last_upload_failed, uploader_for, uploader_options
 from kafkalite.system import signals
 
 
@@ -85,7 +85,7 @@ def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
             while uploader.error is None:
                 sleep(signals.WAIT_SECONDS)
         if not uploader.close():
-            raise CommandFailedError(f"the backup lacks the last commits of {store}: run this command again")
+            raise last_upload_failed(store)
 
 
 def _checked(target: str) -> int:

@@ -15,7 +15,7 @@ from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.serve import Access, start_registry
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
-from kafkalite.cli.uploading import MakeUploader, backup_options
+from kafkalite.cli.uploading import MakeUploader, backup_options, last_upload_failed
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -114,7 +114,7 @@ def run(
     get_current_context().with_resource(port)
     output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
-        host.run()
+        _run(host)
         return
     url = "kafka://" + ",".join(member.bootstrap for member in host.members.values())
     config, certificate = connection_config(url) or {}, None if secret is None else str(secret.path)
@@ -129,6 +129,12 @@ def run(
         output.note(f"the schema registry is at {stack.enter_context(registry).url}")
 
     _run_with_registry(host, start)
+
+
+def _run(host: Host) -> None:
+    host.run()
+    if host.lacks_last_upload:
+        raise last_upload_failed(str(host.path))
 
 
 def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]) -> None:
@@ -152,7 +158,7 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
     thread = threading.Thread(target=serve, name="kafkalite-registry", daemon=True)
     thread.start()
     try:
-        host.run()
+        _run(host)
     finally:
         is_stopping.set()
         thread.join(RETRY_SECONDS)  # it may be waiting for hosts that never start

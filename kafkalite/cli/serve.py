@@ -22,7 +22,7 @@ from kafkalite.cli.service import (
     query_runner_class,
     super_users_of,
 )
-from kafkalite.cli.uploading import MakeUploader, backup_options
+from kafkalite.cli.uploading import MakeUploader, backup_options, last_upload_failed
 from kafkalite.config import resolved
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
 from kafkalite.server.probe import Probe
@@ -120,7 +120,7 @@ def serve(
             server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
             stack.enter_context(server)
         if backup is not None:
-            stack.enter_context(backup(stack.enter_context(connect(store))))
+            uploader = stack.enter_context(backup(stack.enter_context(connect(store))))
             if server is not None:
                 stack.callback(server.close)  # first, so that the last upload has all acknowledged records
         if registry_port is not None:
@@ -136,6 +136,8 @@ def serve(
             _watch(server, log_screen())
         except KeyboardInterrupt:
             output.note("stopping")
+    if backup is not None and not uploader.close():
+        raise last_upload_failed(store)
 
 
 def start_registry(

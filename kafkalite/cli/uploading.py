@@ -33,6 +33,11 @@ def require_extra() -> None:
         raise CommandFailedError(str(error)) from error  # the message names the extra
 
 
+def last_upload_failed(store: str) -> CommandFailedError:
+    """Return the error of a command whose uploader was closed before it had uploaded everything."""
+    return CommandFailedError(f"the backup lacks the last commits of {store}: run this command again")
+
+
 def _seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
     try:
         return None if text is None else span_ms(text) / 1000

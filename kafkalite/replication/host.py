@@ -14,7 +14,7 @@ from concurrent.futures import Future, wait
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite import config as settings_table
 from kafkalite.api.connect import connect as open_store
@@ -87,6 +87,12 @@ class _Published(NamedTuple):
     era: int
 
 
+class _Uploader(Protocol):
+    @property
+    def refusal(self) -> str: ...
+    def close(self) -> bool: ...
+
+
 class Host:
     """One host of a replicated store. `run` returns after `stop`, which any thread or signal handler may call."""
 
@@ -100,7 +106,7 @@ class Host:
         *,
         insecure: bool = False,
         config: ConfigMapping | None = None,
-        alongside: Callable[[Store], contextlib.AbstractContextManager[object]] | None = None,
+        alongside: Callable[[Store], contextlib.AbstractContextManager[_Uploader]] | None = None,
     ) -> None:
         if not disk.CAN_REPLICATE:
             raise UnsupportedError(
@@ -126,8 +132,9 @@ class Host:
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
-        self._alongside = alongside or contextlib.nullcontext
+        self._alongside = alongside
         """The uploader of a continuous backup. It is closed after the server, and before this host steps down."""
+        self.lacks_last_upload = False
         self._used_ports: set[int] = set()
         self._is_reached = False
         """Whether other machines can reach this host's address."""
@@ -513,12 +520,14 @@ class Host:
                 self._probe.counters,
             )  # fmt: skip
             try:
-                with self._alongside(store):
+                with self._alongside(store) if self._alongside else contextlib.nullcontext() as uploader:
+                    node.backup_problem = lambda: uploader.refusal if uploader else ""
                     while True:
                         node.changed.clear()  # before the check, so that no signal is missed
                         if self._ending.is_set() or node.ended.is_set():
                             break
                         self._serve(store, node)
+                self.lacks_last_upload = uploader is not None and self._ending.is_set() and not uploader.close()
             finally:
                 self._node, self._role = None, "closes its store"
                 self._probe.detach()

@@ -27,8 +27,8 @@ Time decides when something is tried, never what is allowed. The rules:
    if two others remain. A leader adds no replica from an address that the record lacks, and the old host stops.
 10. Read. A leader answers a lookup only after all replicas that it waits for, or etcd, have answered a message that it
     sent after the lookup arrived.
-11. Hand over. A leader whose disk hangs or is full steps down if an in-sync replica and one more can write. It
-    begins no segment that none of its followers has room for.
+11. Hand over. A leader whose disk hangs, fails or is full steps down if an in-sync replica and one more can write.
+    It begins no segment that none of its followers has room for.
 
 Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
@@ -155,7 +155,8 @@ class Node:
         """Whether it was logged that etcd does not know this store."""
         self._refusal = ""
         """Why the last leader was refused, if its versions were incompatible."""
-        self._follower = Follower(engine)
+        self.backup_problem: Callable[[], str] = str
+        self._follower = Follower(engine, self._record_progress)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
         self.watchdog = Watchdog(engine)
@@ -177,6 +178,9 @@ class Node:
     def epoch(self) -> int:
         """The highest epoch that this replica participated in. It rejects lower ones."""
         return self.engine.replica[1]
+
+    def _record_progress(self) -> None:
+        self.watchdog.record_progress()
 
     def _promise(self, epoch: int) -> None:
         if epoch > self.epoch:
@@ -317,6 +321,8 @@ class Node:
                 state = self._disk_state(message)
                 connection.send(Message(ACK, epoch, position=self._follower.end.position, body=state))
                 self._follower.publish(message.published)
+                if message.kind != BLOCKED:  # the time that this replica took is not the leader's silence
+                    self._heard = epoch, clock.monotonic()
 
     def _disk_state(self, message: Message) -> bytes:
         """Return the body of an ACK, after making room for the next segment if the leader asks for that."""
@@ -415,7 +421,8 @@ class Node:
             self._write_leader(host_of(record.leader))
         if record.epoch != self._heard[0]:
             self._heard = record.epoch, clock.monotonic()
-        silence = clock.monotonic() - self._heard[1]
+        with self._turn:  # not during a follower step
+            silence = clock.monotonic() - self._heard[1]
         is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
         is_gone = is_gone or record.leader not in record.in_sync  # its host was replaced
         if self.scrubber.damage or self.watchdog.problem:  # it leads only if no healthy replica does
@@ -520,9 +527,8 @@ class Node:
             leader.is_open = False
             self.changed.set()  # first, so that clients leave even if a commit hangs
         self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # let a commit in progress finish first
-        self._follower = Follower(
-            self.engine
-        )  # if this fails, it is tried again: the old one lacks this epoch's commits
+        # If this fails, it is tried again: the old follower lacks this epoch's commits.
+        self._follower = Follower(self.engine, self._record_progress)
         self.leader = None
         self._heard = leader.record.epoch, clock.monotonic()
 
@@ -604,6 +610,7 @@ class Node:
         in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
         damage = self.scrubber.damage
         lost = "etcd has no record of this store: run `kafkalite cluster recover`" if self._is_lost else ""
+        backup = self.backup_problem()
         return {
             "members": addresses(self.members),
             "versions": own_versions(),
@@ -617,7 +624,7 @@ class Node:
             "in_sync": list(map(host_of, in_sync)),
             "copies_in_sync": list(in_sync),
             "is_damaged": bool(damage),
-            "problem": damage or self.failure() or lost or self._etcd_problem() or self._etcd_error,
+            "problem": damage or self.failure() or lost or backup or self._etcd_problem() or self._etcd_error,
         }
 
 

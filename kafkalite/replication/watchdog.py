@@ -1,7 +1,8 @@
 """Watchdog: proves every second that a replica can write.
 
 Heartbeats show only that a process runs. So a thread does what a commit needs: it takes the locks, prepares the next
-segment, and flushes the journal. A disk that hangs or is full then shows as an attempt that does not succeed.
+segment, writes to the journal and the index, and flushes. A disk that hangs, fails or is full then shows as an attempt
+that does not succeed.
 """
 
 import threading
@@ -31,7 +32,7 @@ class Watchdog:
         self._thread.start()
 
     def record_progress(self) -> None:
-        """Record that a commit is flushed. The time in which it holds the locks is no stall."""
+        """Record that the holder of the locks has advanced, as by a flush. Its time so far is no stall."""
         self._progress_at = clock.monotonic()
 
     def _stalled_seconds(self) -> float:
@@ -57,9 +58,14 @@ class Watchdog:
 
     def _run(self) -> None:
         is_cleaning = threading.Lock()
+        written = 0
         while not self._closing.wait(CHECK_SECONDS):
             self._since = self._since or clock.monotonic()
             try:
+                with self._engine.reading, self._engine.snapshot() as transaction:
+                    before, written = written, transaction.id()
+                if written != before:  # many short transactions in a row can keep this thread from the locks
+                    self.record_progress()
                 self._engine.check_disk(CHECK_SECONDS)
             except StoreBusyError:
                 pass

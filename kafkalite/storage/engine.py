@@ -332,10 +332,22 @@ class Engine:
         self._prepare(size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT), smallest=True)
 
     def check_disk(self, timeout: float) -> None:
-        """Do what a commit needs, without appending: prepare the next segment, and flush. Raises as `commit_all`."""
+        """Do what a commit needs, without appending: prepare a segment, write, and flush. Raises as `commit_all`."""
         self._prepare(0, Deadline(timeout))
+        self.locks.write.holding(timeout, self.index.write, self._write_unchanged)
         fd, _, _held = self.journal.segments.open(segment.number_of(self.positions().tail), write=True)
         disk.flush(fd)  # not on the journal's descriptor, where this would consume the error that a commit must get
+
+    def _write_unchanged(self, transaction: lmdb.Transaction) -> None:
+        """Write a byte of the journal and a row of the index over themselves."""
+        now = index.read_positions(transaction)
+        is_empty = segment.byte_of(now.tail) == segment.HEADER_SIZE  # the cleaner may write the header's last byte
+        at = now.tail - (segment.HEADER_SIZE if is_empty else 1)
+        with disk.translated("cannot write to the journal"):
+            self.journal.copy_over(at, at + 1)
+        if not self.index.old_readers(transaction.id()):  # with one, the index of an idle store would grow forever
+            index.write_positions(transaction, now)
+        disk.step("index commit")
 
     # Segments
 

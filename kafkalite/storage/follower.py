@@ -13,7 +13,7 @@ The caller calls one of them at a time. Other processes read concurrently.
 """
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import lmdb
@@ -47,9 +47,10 @@ class _Part(NamedTuple):
 
 
 class Follower:
-    """The tail of one replica."""
+    """The tail of one replica. `on_progress` is called again and again during a long transaction."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, on_progress: Callable[[], object] = bool) -> None:
+        self._on_progress = on_progress
         self._engine = engine
         self._journal = engine.journal
         self._parts: deque[_Part] = deque()
@@ -237,6 +238,7 @@ class Follower:
             self._update_key_indexes(transaction, now.catalog)
             for part in parts:
                 now = self._add_part(transaction, part, now)
+                self._on_progress()
             self._update_key_indexes(transaction, now.catalog)
             (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
             now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
@@ -294,8 +296,10 @@ class Follower:
             logs = frozenset(key_index.log_ids(transaction))
             if known >= 0 and logs - before:
                 for log_id in logs - before:
-                    key_index.forget(transaction, log_id)  # rows from before an index was switched off
-                key_index.Builder(self._journal, sorted(logs - before)).finish(transaction)
+                    key_index.forget(transaction, log_id, self._on_progress)  # rows of an earlier index
+                key_index.Builder(self._journal, sorted(logs - before), on_progress=self._on_progress).finish(
+                    transaction
+                )
             self._indexed = catalog, logs
 
 

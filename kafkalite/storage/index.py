@@ -339,8 +339,11 @@ class Index:
         held = self._pages - tree["branch_pages"] - tree["leaf_pages"] - tree["overflow_pages"]
         if self._pages <= before or held * tree["psize"] < MAX_HELD_BYTES:
             return None
-        old = [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
-        return next((reader for reader in old if disk.is_stopped(reader.pid)), None)
+        return next((reader for reader in self.old_readers(number) if disk.is_stopped(reader.pid)), None)
+
+    def old_readers(self, number: int) -> list[Reader]:
+        """Return the readers that have kept pages from reuse for long, as of transaction `number`. Under WRITE."""
+        return [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
 
     def wait_for_reader(self, reader: Reader, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""

@@ -164,7 +164,9 @@ class Builder:
         log_ids: Sequence[int],
         partition_of: Callable[[bytes], int] | None = None,
         starts: Mapping[int, int] = MappingProxyType({}),
+        on_progress: Callable[[], object] = bool,
     ) -> None:
+        self._on_progress = on_progress
         self._journal = journal
         self._log_ids = log_ids
         self._partition_of = partition_of
@@ -192,6 +194,7 @@ class Builder:
                 for key, value in self._rows(partition, log_id, row).items():
                     transaction.put(key, value)
                 reached[log_id] = start = row.last_offset + 1
+                self._on_progress()
                 if deadline.passed():
                     return partition, reached
         return len(self._log_ids), reached
@@ -246,9 +249,10 @@ def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None
         log_id = index.next_log(transaction, index.KEYS, log_id + 1)
 
 
-def forget(transaction: lmdb.Transaction, log_id: int) -> None:
+def forget(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = bool) -> None:
     """Delete all rows of a log."""
     log, cursor = row_key(log_id, b""), transaction.cursor()
     cursor.set_range(log)
     while bytes(cursor.key()).startswith(log):
         cursor.delete()
+        on_progress()

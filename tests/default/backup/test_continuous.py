@@ -21,7 +21,7 @@ from kafkalite.metrics import StoreCollector
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.kit import damage
-from tests.kit.manual_clock import ManualClock
+from tests.kit.manual_clock import ManualClock, until
 
 SEGMENT = 512 << 10
 HOUR, DAY = 3600, 86_400
@@ -591,6 +591,38 @@ def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: Open
     engine.follow()
     assert site.names("") == before
     assert uploader.error is None
+
+
+def test_a_leader_whose_url_was_taken_by_a_restored_store_says_so(site: Site, open_store: OpenStore) -> None:
+    site.uploader().sync()
+    old = open_store(site.store.backup(site.directory / "old").path)
+    new = open_store(restore(site.url, site.directory / "new").path)
+    new.topic("orders").append(b"x")
+    Uploader(new, site.url).sync()
+    engine_of(old).set_replica(1, 0)
+    engine_of(old).committer.leadership = None  # it leads
+    uploader = Uploader(old, site.url)
+    with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+        uploader.sync()
+    assert "restored from it" in uploader.refusal
+
+
+@pytest.mark.real_time
+def test_a_replica_uploads_when_its_role_changes(
+    site: Site, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kafkalite.backup.uploader.ROLE_SECONDS", 0.001)
+    site.store = open_store(site.store.backup(site.directory / "replica").path)
+    engine = engine_of(site.store)
+    engine.set_replica(1, 0)
+    with site.uploader(interval=HOUR) as uploader:
+        until(lambda: uploader._role is not None)
+        engine.committer.leadership = None  # it leads
+        until(lambda: site.store.stats().backup_lag_bytes == 0)
+        site.append()
+        engine.follow()
+        until(lambda: site.store.stats().backup_lag_bytes is None)
+        site.assert_restores()
 
 
 @pytest.mark.real_time

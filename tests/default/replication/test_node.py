@@ -26,6 +26,7 @@ from kafkalite.replication.connection import (
     HELLO,
     MAGIC,
     MAX_BYTES,
+    PING,
     REFUSED,
     STALLED,
     STATUS,
@@ -45,6 +46,7 @@ from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage import segment
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.recovery import End
+from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 
@@ -240,6 +242,22 @@ def test_one_refused_connection_does_not_prove_a_death(
     monkeypatch.setattr(node_module, "connect", Mock(side_effect=answers))
     node._probe_leader("b", 4)
     assert node._suspected == (4 if is_dead else 0)
+
+
+def test_a_long_step_of_a_follower_is_not_the_silence_of_its_leader(
+    node: Node, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node._session = leader = Mock()
+    leader.receive.side_effect = [Message(PING, 1), ConnectionError()]
+    monkeypatch.setattr(Follower, "publish", lambda *_: manual_clock.jump(HOUR))
+    with pytest.raises(ConnectionError):
+        node._follow(leader, 1)
+    assert clock.monotonic() - node._heard[1] < node_module.SILENCE
+
+
+def test_a_refused_backup_shows_in_the_status_and_fails_no_health_check(node: Node) -> None:
+    node.backup_problem = lambda: "refused"
+    assert (node.status()["problem"], node.failure()) == ("refused", "")
 
 
 def test_a_deposed_leader_does_not_replace_a_copy(node: Node) -> None:

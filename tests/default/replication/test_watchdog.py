@@ -11,6 +11,7 @@ import pytest
 from kafkalite.api.store import engine_of
 from kafkalite.replication import watchdog as watchdog_module
 from kafkalite.replication.watchdog import STALL_SECONDS, Watchdog
+from kafkalite.storage import index
 from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
@@ -44,17 +45,20 @@ def test_a_flush_that_hangs(watchdog: Watchdog, manual_clock: ManualClock, monke
     until(lambda: watchdog.could_lead and not watchdog.problem)
 
 
+@pytest.mark.parametrize("failing", ["zeros", "write", "index commit"])
 @pytest.mark.parametrize(("code", "problem"), [(errno.ENOSPC, "is full"), (errno.EIO, "writes fail")])
-def test_a_segment_that_cannot_be_prepared(
+def test_a_write_that_fails(
     tmp_path: Path, open_store: OpenStore, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, code: int,
-    problem: str,
+    problem: str, failing: str,
 ) -> None:  # fmt: skip
     def fail(step: str) -> None:
-        if step == "zeros":
-            raise OSError(code, "injected")
+        if step == failing:
+            raise disk.translate_error(OSError(code, "injected"), step)
 
     engine = engine_of(open_store(tmp_path / "store"))
     monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
+    if failing != "zeros":
+        engine.check_disk(60)  # the next segment is prepared
     monkeypatch.setattr(disk, "on_step", fail)
     with contextlib.closing(Watchdog(engine)) as watchdog:
         until(lambda: not watchdog.could_lead)
@@ -63,3 +67,28 @@ def test_a_segment_that_cannot_be_prepared(
         assert problem in watchdog.problem
         monkeypatch.setattr(disk, "on_step", None)
         until(lambda: watchdog.could_lead and not watchdog.problem)
+
+
+def test_a_check_changes_nothing(tmp_path: Path, open_store: OpenStore) -> None:
+    store = open_store(tmp_path / "store")
+    engine = engine_of(store)
+    for _ in range(2):
+        engine.reserve(1000)
+        before = engine.positions()
+        engine.check_disk(60)
+        assert engine.positions() == before
+        store.topic("t").append(b"x")
+    assert store.check().ok
+
+
+def test_a_busy_lock_is_no_stall_while_transactions_commit(watchdog: Watchdog, manual_clock: ManualClock) -> None:
+    engine = watchdog._engine
+
+    def hold() -> None:
+        until(lambda: watchdog._since is not None)
+        manual_clock.jump(2 * STALL_SECONDS)
+        until(lambda: watchdog.problem)
+        engine.index.write(index.write_positions, engine.positions())
+        until(lambda: not watchdog.problem)
+
+    engine.locks.write.holding(60, hold)

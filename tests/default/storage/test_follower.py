@@ -115,6 +115,17 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     assert (one.tail, one.chain, one.catalog, one.era) == (other.tail, other.chain, other.catalog, 1)
 
 
+def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store]) -> None:
+    first, second = copies
+    Leader(engine_of(first), 1, Follower(engine_of(second), on_progress := Mock()))
+    topic = first.topic("keyed")
+    for number in range(10):
+        topic.append(b"x", key=bytes([number]))
+    on_progress.reset_mock()
+    topic.alter(key_index=True)
+    assert on_progress.call_count >= 10
+
+
 def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: list[Store]) -> None:
     first, second = copies
     Leader(engine_of(first), 1, Follower(engine_of(second)))

@@ -53,10 +53,13 @@ def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("signals")
-def test_a_failed_last_upload_is_an_error(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["backup", "serve"])
+def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:
     bucket, path = tmp_path / "bucket", tmp_path / "shop.klite"
-    options = bucket.as_uri(), "--follow", "--interval", "1h"
-    with kafkalite.connect(path) as store, command("backup", path, *options) as child:
+    options = [bucket.as_uri(), "--follow", "--interval", "1h"]
+    if name == "serve":
+        options = ["--port", "0", "--backup", bucket.as_uri(), "--backup-interval", "1h"]
+    with kafkalite.connect(path) as store, command(name, path, *options) as child:
         until(lambda: store.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
         bucket.rename(tmp_path / "moved")
         bucket.write_text("not a directory")

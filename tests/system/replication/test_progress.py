@@ -90,7 +90,7 @@ def test_if_the_followers_are_full_the_leader_serves_reads_and_deletions(tmp_pat
 def test_a_cluster_that_stops_leaves_a_complete_backup(tmp_path: Path, is_deposed: bool) -> None:
     """If the followers stop well before it, the leader has stepped down by then."""
     url = (tmp_path / "bucket").as_uri()
-    with replicas(tmp_path, "--backup", url, "--backup-interval", "20s") as hosts:
+    with replicas(tmp_path, "--backup", url, "--backup-interval", "1h") as hosts:
         leader = hosts.leader()
         with kafkalite.connect(hosts.url) as store:
             until(lambda: store.stats().backup_lag_bytes == 0)
