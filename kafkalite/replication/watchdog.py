@@ -62,8 +62,7 @@ class Watchdog:
         while not self._closing.wait(CHECK_SECONDS):
             self._since = self._since or clock.monotonic()
             try:
-                with self._engine.reading, self._engine.snapshot() as transaction:
-                    before, written = written, transaction.id()
+                before, written = written, self._engine.last_transaction()
                 if written != before:  # many short transactions in a row can keep this thread from the locks
                     self.record_progress()
                 self._engine.check_disk(CHECK_SECONDS)

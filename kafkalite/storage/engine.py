@@ -331,6 +331,11 @@ class Engine:
         """Prepare the next segment with at least this size, for a leader. Raises `StoreFullError`."""
         self._prepare(size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT), smallest=True)
 
+    def last_transaction(self) -> int:
+        """Return the number of the index's last write transaction, in any process."""
+        with self.reading, self.snapshot() as transaction:
+            return transaction.id()
+
     def check_disk(self, timeout: float) -> None:
         """Do what a commit needs, without appending: prepare a segment, write, and flush. Raises as `commit_all`."""
         self._prepare(0, Deadline(timeout))
