@@ -6,7 +6,6 @@ from kafkalite import (
     aio,
 )
 from tests.default.aio.kit import in_loop, values
-from tests.default.aio.test_transaction import _booked
 from tests.kit import procs
 
 WORKER = """
@@ -28,6 +27,18 @@ asyncio.run(main())
 """
 
 
+async def _booked(store: aio.Store, producer: aio.Producer) -> list[int]:
+    """Book ten times each remaining value exactly once, and return those values."""
+    source, target = await store.topic("source", value=int), await store.topic("target", value=int)
+    seen: list[int] = []
+    async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
+        async for record in group.records():
+            seen.append(record.value)
+            async with producer.transaction(group) as tx:
+                await tx.send(target, 10 * record.value)
+    return seen
+
+
 @in_loop
 async def test_a_killed_process_leaves_nothing_twice_and_nothing_out(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
@@ -36,5 +47,5 @@ async def test_a_killed_process_leaves_nothing_twice_and_nothing_out(path: Path)
         with procs.python(WORKER, path) as worker:
             worker.wait_for("has sent 7")
             worker.kill()
-        assert await _booked(store, producer, None) == [7, 8, 9]
+        assert await _booked(store, producer) == [7, 8, 9]
         assert await values(target) == [*range(7), 70, 80, 90]
