@@ -62,7 +62,7 @@ class Entry(NamedTuple):
     start: End = NOWHERE
     """In the log: the `end` of the previous object, or `NOWHERE` if the chain restarts."""
     end: End = NOWHERE
-    """In the log and in `generations`: the end of a commit, up to which the journal is restored."""
+    """The end of a commit, up to which the journal is restored: in the log, `generations` and `restores`."""
     total_bytes: int = 0
     """In the log: the journal bytes in it so far. In `generations`: that number at its beginning, minus the snapshot's
     bytes. The difference between the two is what a restore downloads.

@@ -37,6 +37,8 @@ BATCH: Final = 1000
 """Objects that one request lists or deletes."""
 MAX_OBJECT_BYTES: Final = GIB + 64 * MIB
 """Compressed or not: the largest commit, after the journal bytes of an ordinary object."""
+MAX_NUMBER: Final = 9 * 10**15
+"""Names with higher numbers are foreign."""
 CONDITIONAL: Final = "conditional"
 _SECRET_VARIABLE: Final = re.compile(
     r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
@@ -52,7 +54,7 @@ def name_of(directory: str, number: int) -> str:
 
 def is_number(part: str) -> bool:
     """Return whether a part of a name is a number as `name_of` writes it."""
-    return re.fullmatch(r"[0-9]{16}", part) is not None
+    return re.fullmatch(r"[0-9]{16}", part) is not None and int(part) <= MAX_NUMBER
 
 
 class Bucket:

@@ -31,7 +31,7 @@ from kafkalite.system.clock import now_ms
 DOWNLOADS: Final = 8
 """Objects that are downloaded at the same time, and held in memory. They are decompressed one at a time."""
 UNCLAIMED_TOKENS: Final = 4096
-"""A restore that cannot write to the bucket takes one of this many tokens at random."""
+"""A restore takes one of this many tokens at random if it cannot write to the bucket, or is the first to claim one."""
 NEVER: Final = 2**63
 MILLISECOND: Final = timedelta(milliseconds=1)
 
@@ -197,20 +197,22 @@ class _Restore:
             last = self._add_log(builder, generation, entries)
             self._cut.verify(last)
             self._progress(self._total, self._total)
-            era = self._claim(archive.first_intact(bucket, LOG, reversed(entries)) or last) * RESTORE_ERAS
+            era = self._claim(archive.first_intact(bucket, LOG, reversed(entries)) or last, last) * RESTORE_ERAS
             records = builder.finish(last.end, era - 1, check_progress)
         return RestoreReport(Path(os.path.realpath(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
 
-    def _claim(self, newest: Entry) -> int:
-        """Return a fencing token that is higher than the log's, and that no other restore has."""
+    def _claim(self, newest: Entry, last: Entry) -> int:
+        """Return a fencing token that is higher than the log's, and that no other restore from this URL has."""
         bucket, me = self._bucket, disk.random_bytes(8)
         taken = [number for number in bucket.sizes(RESTORES) if number < archive.MAX_ERA // RESTORE_ERAS // 2]
         token = max([newest.era // RESTORE_ERAS, *taken])
+        if token not in taken:  # other URLs count from the same token
+            token += int.from_bytes(me[:4]) % UNCLAIMED_TOKENS
         try:
             while True:
                 token += 1
                 stored = archive.write(
-                    bucket, Entry(name_of(RESTORES, token), newest.store_id, me, now_ms(), newest.era)
+                    bucket, Entry(name_of(RESTORES, token), newest.store_id, me, now_ms(), newest.era, end=last.end)
                 )
                 if stored is not None and stored.uploader == me:
                     return token

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.backup import archive
 from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, NOWHERE, RESTORE_ERAS, RESTORES, Entry
-from kafkalite.backup.bucket import Bucket, name_of
+from kafkalite.backup.bucket import MAX_NUMBER, Bucket, name_of
 from kafkalite.config import MIB
 from kafkalite.errors import (
     AuthenticationError,
@@ -158,8 +158,8 @@ class Shipper:
         self._resumed_at = last = max([newest, *numbers])
         generation = archive.read_intact(bucket, GENERATIONS, newest) if newest else None
         found = archive.first_intact(bucket, LOG, reversed(numbers)) or generation
-        if found is not None:
-            self._refuse_foreign(found)
+        if writer := found or archive.first_intact(bucket, LOG, reversed(bucket.sizes(LOG))):
+            self._refuse_foreign(writer)
         bucket.check_conditional_writes()
         head = found if found is not None and found.name == name_of(LOG, last) else None
         self._head = head or self._entry(name_of(LOG, last))._replace(time_ms=found.time_ms if found else 0)
@@ -193,20 +193,20 @@ class Shipper:
     def _fencing_problem(self, found: Entry, end: End, token: int) -> str:
         """Return why a copy of the backed-up store may not take the URL; empty if it may.
 
-        One with a higher token may if it continues the log, or if the log has had the same writer since its restore.
+        Only a restore's claim allows a copy to lack commits of the log, and only while the log has the same writer.
         """
-        path, owner = self._engine.place.path, found.era // RESTORE_ERAS
-        if token == owner:
-            return ""
-        if token > owner:
+        path, owner, journal = self._engine.place.path, found.era // RESTORE_ERAS, self._engine.journal
+        if token >= owner:
             with contextlib.suppress(CorruptRecordError):
-                shipping.spans_between(self._engine.journal, found.end, end)
+                shipping.spans_between(journal, found.end, end)
+                return ""
+            if token == owner and (self._engine.replica[0] or not shipping.lacks(journal, found.end, found.era, end)):
                 return ""
             claim = archive.read_intact(self._bucket, RESTORES, token)
-            if claim is None:  # elections raise a replica's era
-                return "" if self._engine.replica[0] else (
-                    f"has no record that {path} was restored from it, and has commits that this copy lacks: restore "
-                    "again, with credentials that may write, or choose another URL"
+            if token == owner or claim is None or shipping.lacks(journal, claim.end, claim.era, end):
+                return "" if self._engine.replica[0] and claim is None else (  # elections raise a replica's era
+                    f"has commits that {path} lacks, and no record that this copy was restored from it: restore it "
+                    "from this URL, with credentials that may write, or choose another URL"
                 )  # fmt: skip
             if claim.era // RESTORE_ERAS == owner:
                 return ""
@@ -257,6 +257,8 @@ class Shipper:
     def _append(self, start: End, end: End, pieces: list[shipping.Piece]) -> None:
         """Add an object to the log. The new head may instead be an earlier attempt."""
         head, began_at = self._head, clock.boot_ms()
+        if head.number >= MAX_NUMBER:
+            raise ConfigError(f"{self._bucket.url} has no number left after {head.number}: choose another URL")
         entry = self._entry(name_of(LOG, head.number + 1))
         total = head.total_bytes + sum(len(data) for _, data in pieces)
         time_ms = max(entry.time_ms, head.time_ms + 1)
@@ -273,8 +275,8 @@ class Shipper:
 
     def _list_generations(self) -> list[int]:
         numbers = list(self._bucket.sizes(GENERATIONS))
-        if numbers and numbers[-1] > self._head.number:
-            raise self._conflict(name_of(GENERATIONS, numbers[-1]))
+        if later := archive.first_intact(self._bucket, GENERATIONS, (n for n in numbers if n > self._head.number)):
+            raise self._conflict(later.name)
         return numbers
 
     def _upload_log(self, end: End, time_ms: int) -> None:
@@ -391,7 +393,7 @@ class Shipper:
             self._restart(f"generation {self._generation.number} was deleted from the bucket")
             return
         self._generations = {n: known.get(n) or archive.read_intact(self._bucket, GENERATIONS, n) for n in numbers}
-        now_ms = min(clock.now_ms(), clock.boot_ms() + self._clock_offset_ms)  # a clock that is ahead deletes nothing
+        now_ms = min(clock.now_ms(), clock.boot_ms() + self._clock_offset_ms)  # a jump while it runs deletes nothing
         dated = [one for one in self._generations.values() if one and one.time_ms <= clock.now_ms()]
         old = list(takewhile(lambda one: one.time_ms <= now_ms - self._policy.retention * 1000, dated))
         if old and old[-1].number > self._expired and archive.has_snapshot(self._bucket, old[-1]):

@@ -84,6 +84,23 @@ def spans_between(journal: Journal, start: End, end: End) -> list[Span]:
     return spans[::-1]
 
 
+def lacks(journal: Journal, point: End, era: int, end: End) -> bool:
+    """Return whether the journal up to `end` is known to lack the commits up to `point`, which are of at most `era`.
+
+    It is not known if their segment was freed or is damaged, or if a vacuum or repair has rewritten the journal since.
+    """
+    number = segment.number_of(point.position)
+    with contextlib.suppress(CorruptRecordError):
+        spans = {segment.number_of(span.end.position): span for span in all_spans(journal, end)}
+        if min(spans) > number or journal.header(min(spans)).era > era:
+            return False
+        if (span := spans.get(number)) is None or span.end.position < point.position:
+            return True
+        if point not in (span.start, span.end) and span.start != span.end:
+            return _verified_end(journal, span, point.position - span.start.position) != point
+    return False
+
+
 def take(journal: Journal, spans: Sequence[Span], room: int) -> tuple[list[Piece], End, list[Span]]:
     """Read about `room` bytes of whole commits. Return them, their end, and the remaining spans.
 

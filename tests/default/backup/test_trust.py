@@ -14,10 +14,11 @@ import zstandard
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.backup import Uploader, archive, restore
+from kafkalite.backup import Uploader, archive, restore, restoring
 from kafkalite.backup import bucket as bucket_module
 from kafkalite.backup.bucket import Bucket, name_of
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.storage import segment
 from kafkalite.system import clock, health
 from tests.conftest import OpenStore
 from tests.default.backup.test_continuous import DAY, HOUR, SEGMENT, Site, contents, flip, hooked, now, rebuild
@@ -114,18 +115,65 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
     chosen.assert_restores()
 
 
-def test_an_older_era_with_the_same_token_begins_a_generation(site: Site, open_store: OpenStore) -> None:
-    """As when a file from `Store.backup` replaces a store that has had power failures since."""
-    older = Site(open_store(site.store.backup(site.directory / "older").path), site.directory)
-    path = site.store.path
-    for _ in range(2):
-        site.store.close()
-        rebuild(path)
-        site.store = open_store(path)
+@pytest.mark.parametrize("history", ["shorter", "longer", "rebuilt"])
+def test_a_plain_copy_that_lacks_commits_is_refused(site: Site, open_store: OpenStore, history: str) -> None:
+    path = site.store.backup(site.directory / "older").path
     upload(site)
-    assert older.store.stats().era < site.store.stats().era
-    upload(older)
-    older.assert_restores()
+    if history == "rebuilt":
+        rebuild(path)
+    older = Site(open_store(path), site.directory)
+    older.append(0 if history == "shorter" else 3, 50)
+    with pytest.raises(kafkalite.ConfigError, match=r"has commits that .* lacks"):
+        older.uploader().sync()
+    site.assert_restores()
+
+
+def test_a_plain_copy_with_all_commits_takes_the_url(site: Site, open_store: OpenStore) -> None:
+    upload(moved := Site(open_store(site.store.backup(site.directory / "moved").path), site.directory))
+    with pytest.raises(kafkalite.ConfigError, match="lacks"):
+        upload(site)
+    moved.assert_restores()
+
+
+def test_a_store_whose_repair_lost_uploaded_segments_keeps_the_url(tmp_path: Path, open_store: OpenStore) -> None:
+    site = Site(open_store(path := tmp_path / "shop", segment_bytes=SEGMENT), tmp_path)
+    site.append(12, 100_000)
+    upload(site)
+    site.store.close()
+    for file in sorted(path.glob(f"*{Path(segment.file_name(1)).suffix}"))[1:]:
+        file.unlink()
+    kafkalite.repair(path)
+    site.store = open_store(path)
+    upload(site)
+    site.assert_restores()
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_claim_does_not_serve_a_copy_from_another_url(
+    site: Site, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, is_shared: bool
+) -> None:
+    monkeypatch.setattr(restoring, "UNCLAIMED_TOKENS", 1 if is_shared else 100_000)
+    Uploader(site.store, url := f"{site.url}-other").sync()
+    foreign = Site(open_store(restore(url, site.directory / "foreign").path), site.directory)
+    upload(site)
+    chosen = copy_of(site, open_store, "chosen")
+    assert (foreign.store.stats().era == chosen.store.stats().era) == is_shared
+    for _ in range(2):
+        with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+            upload(foreign)
+        upload(chosen)
+    chosen.assert_restores()
+
+
+@pytest.mark.parametrize("directory", ["generations", "log"])
+def test_junk_does_not_hide_whose_backup_it_is(site: Site, open_store: OpenStore, directory: str) -> None:
+    upload(chosen := copy_of(site, open_store, "chosen"))
+    (site.bucket / name_of(directory, 99)).write_bytes(b"junk")
+    for other in (site, Site(open_store(site.directory / "other"), site.directory)):
+        with pytest.raises(kafkalite.ConfigError, match=r"restored from it|another store"):
+            upload(other)
+    upload(chosen)
+    chosen.assert_restores()
 
 
 def test_a_restore_needs_no_right_to_write(site: Site, open_store: OpenStore, manual_clock: ManualClock) -> None:
@@ -277,6 +325,26 @@ def test_foreign_objects_do_not_stop_an_uploader(site: Site, monkeypatch: pytest
     (site.bucket / name_of("log", 10**15)).touch()
     upload(site)
     site.assert_restores()
+
+
+def test_junk_is_no_conflict(site: Site, manual_clock: ManualClock) -> None:
+    uploader = site.uploader()
+    uploader.sync()
+    (site.bucket / name_of("generations", 99)).touch()
+    manual_clock.jump(HOUR)
+    site.append()
+    uploader.sync()
+    site.assert_restores()
+
+
+@pytest.mark.parametrize("directory", ["generations", "log"])
+def test_junk_with_the_highest_numbers_is_ignored_or_reported(site: Site, directory: str) -> None:
+    (site.bucket / name_of(directory, 10**16 - 1)).touch()
+    upload(site)
+    site.assert_restores()
+    (site.bucket / name_of(directory, bucket_module.MAX_NUMBER)).touch()
+    with pytest.raises(kafkalite.ConfigError, match="no number left"):
+        upload(site)
 
 
 def test_commits_are_not_added_across_an_unfinished_generation(site: Site) -> None:
