@@ -235,7 +235,7 @@ def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: i
 
 
 def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written: int) -> None:
-    rest = deque(map(memoryview, buffers))
+    rest = deque(memoryview(buffer) for buffer in buffers)
     while True:
         position += written
         while rest and written >= len(rest[0]):
