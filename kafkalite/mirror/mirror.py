@@ -19,6 +19,7 @@ from kafkalite import (
     ConfigError,
     CorruptRecordError,
     KafkaliteError,
+    OutcomeUnknownError,
     ProducerFencedError,
     Store,
     StoreGoneError,
@@ -47,6 +48,8 @@ TOPIC_SECONDS: Final = 5.0
 """How often new topics and changed settings are synchronized."""
 RETRY_SECONDS: Final = 5.0
 """How long the mirror waits after a transient error."""
+LATE_CLAIM_SECONDS: Final = 300.0
+"""How long a claim of the transactional id that timed out may still arrive, and fence the next session."""
 MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
 """Transient once the mirror has started: a store may come back, and a deleted copy is created again."""
 UNFINISHED: Final = "unfinished-copy.*"
@@ -123,7 +126,9 @@ class Mirror:
             KafkaliteError: Opening a store or appending failed.
         """
         has_started = False
+        late_claims: list[float] = []
         while not self._stop.is_set():
+            session = None
             try:
                 with ExitStack() as stack:
                     config, target_config = self._configs
@@ -138,6 +143,8 @@ class Mirror:
                     session.run(self._stop, until)
                 break
             except ProducerFencedError as error:
+                if late_claims and monotonic() - late_claims.pop() < LATE_CLAIM_SECONDS:
+                    continue  # it may have fenced itself
                 raise ProducerFencedError(
                     f"another mirror of {self._source} to {self._target} has started, and has taken over from this one"
                 ) from error
@@ -145,6 +152,8 @@ class Mirror:
                 is_transient = error.retriable or (has_started and isinstance(error, MISSING_ERRORS))
                 if until == "end" or not is_transient:
                     raise
+                if session is None and isinstance(error, OutcomeUnknownError):
+                    late_claims.append(monotonic())
                 log.warning("%s. Trying again in %.0f s", error, RETRY_SECONDS)
             self._stop.wait(RETRY_SECONDS)
         return self._status

@@ -282,3 +282,24 @@ def test_an_open_transaction_of_a_kafka_client_is_copied_when_it_ends(
     client.end(control.COMMIT)
     assert Mirror(shop.path, copy.path).run(until="end") == (2, 0)
     assert [one.value for one in copy.topic("orders").read()] == [b"0", b"1", b"2"]
+
+
+def test_a_mirror_that_its_own_late_claim_fences_continues(
+    shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
+    start, sessions = mirror.Session.__init__, []
+
+    def start_session(session: mirror.Session, *arguments: Any) -> None:
+        sessions.append(session)
+        if len(sessions) == 1:
+            raise kafkalite.OutcomeUnknownError("the claim has timed out")
+        start(session, *arguments)
+        if len(sessions) == 2:
+            copy.producer(transactional_id=f"kafkalite-mirror-{shop.cluster_id}").close()
+
+    monkeypatch.setattr(mirror.Session, "__init__", start_session)
+    mirroring = Mirror(shop.path, copy.path, progress=lambda status: status.lag or mirroring.stop())
+    mirroring.run()
+    assert len(sessions) == 3
+    assert rows(copy) == rows(shop)

@@ -241,11 +241,7 @@ class Stalls:
         with kafkalite.connect(self._path.with_name("source.klite"), durability="none") as source:
             numbers = source.topic("numbers", value=int)
             mirroring = mirror.Mirror(source.location, url, progress=append_more)
-            while self._is_stalling:
-                try:
-                    mirroring.run()
-                except kafkalite.ProducerFencedError:  # by a claim of its own that the network has delayed
-                    self.counts["mirror: ProducerFencedError"] += 1
+            mirroring.run()
             until(lambda: self._try("mirror", lambda: mirror.Mirror(source.location, url).run("end")), "the mirror")
 
     def _write(self, store: kafkalite.Store) -> None:
