@@ -13,6 +13,7 @@ from kafkalite.formats.schemas.apis.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Retries
 from kafkalite.remote.failure import KINDS, MOVING
 
@@ -22,8 +23,6 @@ NO_RECORD: Final = -1
 """The offset that is returned for a time after the last record."""
 VERSION: Final = 5
 PARTITIONS_PER_REQUEST: Final = 10_000
-REQUEST_TIMED_OUT: Final = 7
-"""The server has used up its time for searches by timestamp. The next request continues with the other partitions."""
 
 
 def list_offsets(
@@ -42,7 +41,7 @@ def list_offsets(
             for result in link.call(LIST_OFFSETS, request, retries.deadline, VERSION).topics[0].partitions:
                 if not result.error_code:
                     found[result.partition_index] = result.offset
-                elif result.error_code != REQUEST_TIMED_OUT:
+                elif result.error_code != ErrorCode.REQUEST_TIMED_OUT:  # else the next request continues the search
                     kind = (
                         NotLeaderError if result.error_code in MOVING else KINDS.get(result.error_code, KafkaliteError)
                     )

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from kafkalite.config import MIB
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 
 MAX_MEMBERS_PER_CONNECTION: Final = 32
@@ -18,8 +19,6 @@ MAX_MEMBER_BYTES: Final = 64 * MIB
 """Subscriptions and assignments of all members of one group protocol."""
 NAME_BYTES: Final = 64
 """The memory overhead of a subscribed name, in bytes."""
-COORDINATOR_LOAD_IN_PROGRESS: Final = 14
-GROUP_MAX_SIZE_REACHED: Final = 81
 
 MemberKey = tuple[str, str]
 """A group id and a member id."""
@@ -60,12 +59,12 @@ class Admission:
         others = [held for other, held in self._held.items() if other != key]
         if sum(held.peer is peer for held in others) >= MAX_MEMBERS_PER_CONNECTION:
             raise RefusalError(
-                GROUP_MAX_SIZE_REACHED,
+                ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"this connection has {MAX_MEMBERS_PER_CONNECTION} group members already: use one for each member",
             )
         if len(others) >= self._max_members or sum(held.size for held in others) + size > MAX_MEMBER_BYTES:
             raise RefusalError(
-                COORDINATOR_LOAD_IN_PROGRESS if self._make_room() else GROUP_MAX_SIZE_REACHED,
+                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if self._make_room() else ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the server is full: it holds {self._max_members} group members with {MAX_MEMBER_BYTES} bytes at "
                 "most. Close some, or raise its limit of open files (ulimit -n)",
             )

@@ -29,7 +29,6 @@ from kafkalite.system import clock, disk
 
 ANONYMOUS: Final = "ANONYMOUS"
 PLAIN: Final = "PLAIN"
-ILLEGAL_SASL_STATE: Final = 34
 MODELS: Final = 32
 """The number of real users that decoy credentials are modeled on."""
 BASE_36: Final = (string.digits + string.ascii_lowercase).encode()

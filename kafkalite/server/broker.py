@@ -12,11 +12,12 @@ from kafkalite.aio.waiting import Watch
 from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.api_versions import ApiVersion
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.authorizer import Authorizer
 from kafkalite.server.brokers import Replication
 from kafkalite.server.commits import Commits
 from kafkalite.server.coordinator import GroupCoordinator
-from kafkalite.server.error_code import NOT_COORDINATOR, RefusalError
+from kafkalite.server.error_code import RefusalError
 from kafkalite.server.faults import Faults
 from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.monitoring import Counters
@@ -82,7 +83,9 @@ class Broker:
     def check_coordinates(self) -> None:
         """Raise `RefusalError` unless this broker is the coordinator."""
         if not self.is_coordinator:
-            raise RefusalError(NOT_COORDINATOR, "this broker is not the leader: look up the coordinator again")
+            raise RefusalError(
+                ErrorCode.NOT_COORDINATOR, "this broker is not the leader: look up the coordinator again"
+            )
 
     def prove_leadership(self) -> None:
         """Block until this broker is known to have all commits that were acknowledged before this call.

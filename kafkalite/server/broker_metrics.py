@@ -13,7 +13,7 @@ from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
-from kafkalite.formats.schemas.error_names import ERROR_CODES
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.monitoring import BOUNDS, BrokerState, Counters
 from kafkalite.system import clock
@@ -51,7 +51,7 @@ FAMILIES: Final = {
 }
 """The type and help text of each metric."""
 
-_ERROR_NAMES: Final = {code: name for name, code in ERROR_CODES.items()}
+_ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 _Sample = tuple[str, dict[str, str], float]
 
 

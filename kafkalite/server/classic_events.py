@@ -6,8 +6,10 @@ response, which a later event may produce.
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
-from enum import IntEnum, StrEnum
+from enum import StrEnum
 from typing import Final, NamedTuple
+
+from kafkalite.formats.schemas.error_codes import ErrorCode
 
 
 class State(StrEnum):
@@ -17,30 +19,6 @@ class State(StrEnum):
     PREPARING = "PreparingRebalance"
     COMPLETING = "CompletingRebalance"
     STABLE = "Stable"
-
-
-class Code(IntEnum):
-    """Kafka's error codes for members."""
-
-    NONE = 0
-    OFFSET_OUT_OF_RANGE = 1
-    UNKNOWN_TOPIC_OR_PARTITION = 3
-    OFFSET_METADATA_TOO_LARGE = 12
-    COORDINATOR_NOT_AVAILABLE = 15
-    ILLEGAL_GENERATION = 22
-    INCONSISTENT_GROUP_PROTOCOL = 23
-    UNKNOWN_MEMBER_ID = 25
-    INVALID_SESSION_TIMEOUT = 26
-    REBALANCE_IN_PROGRESS = 27
-    UNSUPPORTED_VERSION = 35
-    GROUP_ID_NOT_FOUND = 69
-    MEMBER_ID_REQUIRED = 79
-    GROUP_MAX_SIZE_REACHED = 81
-    FENCED_INSTANCE_ID = 82
-    FENCED_MEMBER_EPOCH = 110
-    UNRELEASED_INSTANCE_ID = 111
-    UNSUPPORTED_ASSIGNOR = 112
-    STALE_MEMBER_EPOCH = 113
 
 
 class Protocol(NamedTuple):
@@ -142,7 +120,7 @@ class Joined:
     """The response to `Join`. Only the leader gets the `members`."""
 
     request: Hashable
-    code: Code
+    code: ErrorCode
     member_id: str = ""
     generation: int = -1
     protocol_type: str | None = None
@@ -157,7 +135,7 @@ class Synced:
     """The response to `Sync`: the member's assignment."""
 
     request: Hashable
-    code: Code
+    code: ErrorCode
     protocol_type: str | None = None
     protocol: str | None = None
     assignment: bytes = b""
@@ -168,7 +146,7 @@ class HeartbeatResult:
     """The response to `Heartbeat`."""
 
     request: Hashable
-    code: Code
+    code: ErrorCode
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,13 +154,13 @@ class Left:
     """The response to `Leave`: a code for each member, in order."""
 
     request: Hashable
-    codes: tuple[Code, ...]
+    codes: tuple[ErrorCode, ...]
 
 
 Answer = Joined | Synced | HeartbeatResult | Left
 
 
-def refused(answer: Answer, code: Code) -> Answer:
+def refused(answer: Answer, code: ErrorCode) -> Answer:
     """Return the error response to the same request."""
     if isinstance(answer, Left):
         return Left(answer.request, (code,) * len(answer.codes))

@@ -29,11 +29,11 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from kafkalite.formats.schemas.consumer_protocol import has_to_revoke
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
 from kafkalite.server.classic_events import (
     TRANSITIONS,
     Answer,
-    Code,
     Event,
     Heartbeat,
     HeartbeatResult,
@@ -188,14 +188,14 @@ class ClassicGroup:
         responses, self._responses = self._responses, []
         return responses
 
-    def commit_code(self, member_id: str, generation: int, instance_id: str | None = None) -> Code:
+    def commit_code(self, member_id: str, generation: int, instance_id: str | None = None) -> ErrorCode:
         """Return the error code for a member's commit. ("", -1) is a consumer with manually assigned partitions."""
         if generation < 0 and not self.members:
-            return Code.NONE
+            return ErrorCode.NONE
         code = self._refusal(member_id, instance_id, generation)
-        return Code.REBALANCE_IN_PROGRESS if not code and self.state is State.COMPLETING else code
+        return ErrorCode.REBALANCE_IN_PROGRESS if not code and self.state is State.COMPLETING else code
 
-    def abandon(self, code: Code) -> list[Answer]:
+    def abandon(self, code: ErrorCode) -> list[Answer]:
         """Fail all waiting requests, because the group is being discarded or reloaded."""
         for member in self.members.values():
             self._fail_waiting(member, code)
@@ -216,24 +216,24 @@ class ClassicGroup:
             self._replace(static, event, now_ms)
         elif event.instance_id is None and event.must_know_id:
             self.pending[event.new_member_id] = now_ms + event.session_timeout_ms
-            self._responses.append(Joined(event.request, Code.MEMBER_ID_REQUIRED, event.new_member_id))
+            self._responses.append(Joined(event.request, ErrorCode.MEMBER_ID_REQUIRED, event.new_member_id))
         else:
             self._add(event, event.new_member_id, now_ms)
 
-    def _join_refusal(self, event: Join) -> Code:
+    def _join_refusal(self, event: Join) -> ErrorCode:
         is_pending = event.member_id in self.pending and event.instance_id is None
         if event.member_id and not is_pending:
             code = self._refusal(event.member_id, event.instance_id)
             if code:
                 return code
         elif not is_pending and len(self.members) + len(self.pending) >= MAX_MEMBERS:
-            return Code.GROUP_MAX_SIZE_REACHED
+            return ErrorCode.GROUP_MAX_SIZE_REACHED
         is_of_type = event.protocol_type == self.protocol_type or not self.members
         common = self._common()
         has_common = common is None or any(one.name in common for one in event.protocols)
         if not (event.protocol_type and event.protocols and is_of_type and has_common):
-            return Code.INCONSISTENT_GROUP_PROTOCOL
-        return Code.NONE
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        return ErrorCode.NONE
 
     def _add(self, event: Join, member_id: str, now_ms: int) -> None:
         if not self.members:
@@ -257,14 +257,14 @@ class ClassicGroup:
 
     def _update(self, member: ClassicGroupMember, event: Join, now_ms: int) -> None:
         if member.join is not None:
-            self._responses.append(Joined(member.join, Code.REBALANCE_IN_PROGRESS, member.member_id))
+            self._responses.append(Joined(member.join, ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))
         member.join, member.protocols = event.request, event.protocols
         member.session_timeout_ms, member.rebalance_timeout_ms = event.session_timeout_ms, event.rebalance_timeout_ms
         member.deadline_ms = now_ms + (NEW_MEMBER_TIMEOUT_MS if member.is_new else member.session_timeout_ms)
 
     def _replace(self, former: ClassicGroupMember, event: Join, now_ms: int) -> None:
         """Replace a restarted static member. Its previous member id is fenced from now on."""
-        self._fail_waiting(former, Code.FENCED_INSTANCE_ID)
+        self._fail_waiting(former, ErrorCode.FENCED_INSTANCE_ID)
         leader, is_leader = self.leader, self.leader == former.member_id
         former.member_id = event.new_member_id
         self.members = {one.member_id: one for one in self.members.values()}
@@ -286,7 +286,7 @@ class ClassicGroup:
         else:  # a returning leader would compute a new assignment
             self._responses.append(
                 Joined(
-                    event.request, Code.NONE, former.member_id, self.generation, self.protocol_type, self.protocol,
+                    event.request, ErrorCode.NONE, former.member_id, self.generation, self.protocol_type, self.protocol,
                     leader or "",
                 )
             )  # fmt: skip
@@ -296,15 +296,15 @@ class ClassicGroup:
         if not code and (
             event.protocol_type not in (None, self.protocol_type) or event.protocol not in (None, self.protocol)
         ):
-            code = Code.INCONSISTENT_GROUP_PROTOCOL
+            code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if not code and self.state is State.PREPARING:
-            code = Code.REBALANCE_IN_PROGRESS
+            code = ErrorCode.REBALANCE_IN_PROGRESS
         if code:
             self._responses.append(Synced(event.request, code))
             return
         member = self.members[event.member_id]
         if member.sync is not None:
-            self._responses.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
+            self._responses.append(Synced(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
         member.sync, member.owes_sync = event.request, False
         if self.state is State.COMPLETING and event.member_id == self.leader:
             for one in self.members.values():
@@ -318,7 +318,7 @@ class ClassicGroup:
         if not code:
             member = self.members[event.member_id]
             member.deadline_ms = now_ms + member.session_timeout_ms
-            code = Code.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else code
+            code = ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else code
         self._responses.append(HeartbeatResult(event.request, code))
 
     def _leave(self, event: Leave, now_ms: int) -> None:
@@ -327,9 +327,9 @@ class ClassicGroup:
         self._responses.append(Left(event.request, codes))
         self._handle_departure(len(self.members) < count, now_ms)
 
-    def _leave_one(self, leaving: Leaving) -> Code:
+    def _leave_one(self, leaving: Leaving) -> ErrorCode:
         if self.pending.pop(leaving.member_id, None) is not None:
-            return Code.NONE
+            return ErrorCode.NONE
         static = self._static(leaving.instance_id)
         member_id = static.member_id if static is not None and not leaving.member_id else leaving.member_id
         code = self._refusal(member_id, leaving.instance_id)
@@ -379,7 +379,7 @@ class ClassicGroup:
             for member in self.members.values():
                 member.owes_sync = False
                 if member.sync is not None:
-                    self._responses.append(Synced(member.sync, Code.REBALANCE_IN_PROGRESS))
+                    self._responses.append(Synced(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
                     member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
             self._wait_for_members(now_ms)
         self._continue_if_complete(now_ms)
@@ -431,14 +431,14 @@ class ClassicGroup:
             member.deadline_ms = now_ms + member.session_timeout_ms
 
     def _remove(self, member: ClassicGroupMember) -> None:
-        self._fail_waiting(member, Code.UNKNOWN_MEMBER_ID)
+        self._fail_waiting(member, ErrorCode.UNKNOWN_MEMBER_ID)
         del self.members[member.member_id]
         if self.leader == member.member_id:
             self.leader = next(iter(self.members), None)
 
-    def _fail_waiting(self, member: ClassicGroupMember, code: Code) -> None:
+    def _fail_waiting(self, member: ClassicGroupMember, code: ErrorCode) -> None:
         if member.join is not None:
-            member_id = member.member_id if code is Code.REBALANCE_IN_PROGRESS else ""
+            member_id = member.member_id if code is ErrorCode.REBALANCE_IN_PROGRESS else ""
             self._responses.append(Joined(member.join, code, member_id))
         if member.sync is not None:
             self._responses.append(Synced(member.sync, code))
@@ -451,7 +451,7 @@ class ClassicGroup:
         described = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
         self._responses.append(
             Joined(
-                request, Code.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
+                request, ErrorCode.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
                 self.leader or "", described, skips_assignment,
             )
         )  # fmt: skip
@@ -460,7 +460,7 @@ class ClassicGroup:
         for member in self.members.values():
             if member.sync is not None:
                 self._responses.append(
-                    Synced(member.sync, Code.NONE, self.protocol_type, self.protocol, member.assignment)
+                    Synced(member.sync, ErrorCode.NONE, self.protocol_type, self.protocol, member.assignment)
                 )
                 member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
         if not any(one.owes_sync for one in self.members.values()):
@@ -477,14 +477,14 @@ class ClassicGroup:
             return None
         return next((one for one in self.members.values() if one.instance_id == instance_id), None)
 
-    def _refusal(self, member_id: str, instance_id: str | None, generation: int | None = None) -> Code:
+    def _refusal(self, member_id: str, instance_id: str | None, generation: int | None = None) -> ErrorCode:
         """Return the error code for a request whose member, instance or generation is wrong, or `NONE`."""
         static = self._static(instance_id)
         if static is not None and static.member_id != member_id:
-            return Code.FENCED_INSTANCE_ID
+            return ErrorCode.FENCED_INSTANCE_ID
         if member_id not in self.members or (instance_id is not None and static is None):
-            return Code.UNKNOWN_MEMBER_ID
-        return Code.NONE if generation in (None, self.generation) else Code.ILLEGAL_GENERATION
+            return ErrorCode.UNKNOWN_MEMBER_ID
+        return ErrorCode.NONE if generation in (None, self.generation) else ErrorCode.ILLEGAL_GENERATION
 
     def _common(self) -> set[str] | None:
         """Return the protocols that all members support, or None if there are no members."""

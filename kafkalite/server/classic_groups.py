@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
 from kafkalite.local.groups.member import member_id_prefix
@@ -19,7 +20,6 @@ from kafkalite.model import TopicPartition
 from kafkalite.server.admission import Admission, MemberKey, Peer
 from kafkalite.server.classic_events import (
     Answer,
-    Code,
     Event,
     Join,
     Joined,
@@ -119,7 +119,7 @@ class ClassicGroups:
         if isinstance(event, Join) and group.state is State.EMPTY:
             kind = self.type_of(group_id)
             if kind == "Share":
-                return [Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)]
+                return [Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)]
             is_new = kind == "Consumer" or (kind is None and not event.member_id)
             if is_new and (code := self._record(group)):
                 return [Joined(event.request, code)]
@@ -184,7 +184,7 @@ class ClassicGroups:
         member_id: str = "",
         generation: int = -1,
         instance_id: str | None = None,
-    ) -> dict[TopicPartition, Code]:
+    ) -> dict[TopicPartition, ErrorCode]:
         """Commit offsets for a member, or for a consumer with manually assigned partitions. Return a code for each.
 
         Raises `InvalidGroupIdError`.
@@ -201,7 +201,7 @@ class ClassicGroups:
         member_id: str = "",
         generation: int = -1,
         instance_id: str | None = None,
-    ) -> dict[TopicPartition, Code]:
+    ) -> dict[TopicPartition, ErrorCode]:
         """Like `commit`, for offsets that a transaction will commit: `write` records them.
 
         A producer may omit the member, and then the membership is not checked. Raises `InvalidGroupIdError`,
@@ -209,13 +209,15 @@ class ClassicGroups:
         """
         check_group_id(group_id)
         if not member_id and generation < 0 and instance_id is None:
-            return commit(self._engine, group_id, offsets, Code.NONE, partial(_refuse_share_group, group_id), write)
+            return commit(
+                self._engine, group_id, offsets, ErrorCode.NONE, partial(_refuse_share_group, group_id), write
+            )
         code = self.get(group_id).commit_code(member_id, generation, instance_id)
-        if code is Code.REBALANCE_IN_PROGRESS:
-            code = Code.NONE  # its generation is the current one
+        if code is ErrorCode.REBALANCE_IN_PROGRESS:
+            code = ErrorCode.NONE  # its generation is the current one
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id), write)
 
-    def _record(self, group: ClassicGroup) -> Code:
+    def _record(self, group: ClassicGroup) -> ErrorCode:
         """Record a group, unless another type of group has taken its id. Return the code for its members."""
         record = group.record(clock.now_ms())
 
@@ -226,11 +228,11 @@ class ClassicGroups:
         try:
             self._engine.decide(decide, waits=False)
         except GroupNotEmptyError:
-            return Code.REBALANCE_IN_PROGRESS  # they join again, and then find the other group
+            return ErrorCode.REBALANCE_IN_PROGRESS  # they join again, and then find the other group
         except KafkaliteError:
-            return Code.COORDINATOR_NOT_AVAILABLE
+            return ErrorCode.COORDINATOR_NOT_AVAILABLE
         group.is_changed = False
-        return Code.NONE
+        return ErrorCode.NONE
 
     def _refuse_commit(self, group_id: str, snapshot: Snapshot) -> None:
         """Refuse a commit to another type of group, unless its members are still waiting for this group's."""

@@ -15,13 +15,13 @@ from collections.abc import Mapping, Sequence
 from kafkalite.errors import FencedMemberError, KafkaliteError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment, SubscribedTopics, owned_partitions
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.group_records import ClassicMemberMetadata, ClassicProtocol
 from kafkalite.local.groups.classic_log import CONSUMER_TYPE
 from kafkalite.local.groups.state_machine import Partitions
 from kafkalite.server.admission import Peer
 from kafkalite.server.classic_events import (
     Answer,
-    Code,
     Heartbeat,
     HeartbeatResult,
     Join,
@@ -78,16 +78,16 @@ def answer(groups: ConsumerGroups, group_id: str, event: Join | Sync | Heartbeat
         client = _sender(groups, group_id, event, peer)
         return _sync(client, event) if isinstance(event, Sync) else _heartbeat(client, event)
     except FencedMemberError as error:
-        raise RefusalError(Code.UNKNOWN_MEMBER_ID, str(error)) from error
+        raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, str(error)) from error
     except KafkaliteError as error:
         code = coordinator_code_of(error)
         raise RefusalError(_CLASSIC_CODES.get(code, code), str(error)) from error
 
 
-_CLASSIC_CODES: Mapping[int, Code] = {
-    Code.GROUP_ID_NOT_FOUND: Code.UNKNOWN_MEMBER_ID,
-    Code.FENCED_MEMBER_EPOCH: Code.UNKNOWN_MEMBER_ID,
-    Code.UNRELEASED_INSTANCE_ID: Code.FENCED_INSTANCE_ID,
+_CLASSIC_CODES: Mapping[int, ErrorCode] = {
+    ErrorCode.GROUP_ID_NOT_FOUND: ErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.FENCED_MEMBER_EPOCH: ErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.UNRELEASED_INSTANCE_ID: ErrorCode.FENCED_INSTANCE_ID,
 }
 """Codes that a classic member does not expect, and their equivalents."""
 
@@ -98,15 +98,15 @@ def _join(groups: ConsumerGroups, group_id: str, event: Join, peer: Peer | None)
         if other.classic is not None:
             common &= protocols_of(other).keys()
     if event.protocol_type != CONSUMER_TYPE or not common:
-        return Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)
+        return Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     member_id = event.member_id or event.new_member_id
     if not event.member_id and event.instance_id is None and event.must_know_id:
-        return Joined(event.request, Code.MEMBER_ID_REQUIRED, member_id)
+        return Joined(event.request, ErrorCode.MEMBER_ID_REQUIRED, member_id)
     protocol, subscription = event.protocols[0]
     try:
         topics = SubscribedTopics.read(subscription).topics
     except ValueError:
-        return Joined(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)
+        return Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     check_subscription(topics)
     epoch, owned = 0, []
     if not event.member_id:
@@ -122,7 +122,7 @@ def _join(groups: ConsumerGroups, group_id: str, event: Join, peer: Peer | None)
     generation = groups.heartbeat(request, event.client_id, event.client_host, None, peer, classic).epoch
     client = groups.client(group_id, member_id, None, peer)
     client.sent_epoch, client.rejoin_by_ms = generation, clock.boot_ms() + event.rebalance_timeout_ms
-    return Joined(event.request, Code.NONE, member_id, generation, CONSUMER_TYPE, protocol)
+    return Joined(event.request, ErrorCode.NONE, member_id, generation, CONSUMER_TYPE, protocol)
 
 
 def _listed(client: ClientMember, subscription: bytes) -> list[TopicPartitions]:
@@ -137,12 +137,12 @@ def _sender(groups: ConsumerGroups, group_id: str, event: Sync | Heartbeat, peer
     client, now = groups.client(group_id, event.member_id, event.instance_id, peer), clock.boot_ms()
     member = client.membership
     if client.classic is None:
-        raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{event.member_id} does not use the classic protocol")
+        raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{event.member_id} does not use the classic protocol")
     if not client.knows(event.generation):
-        raise RefusalError(Code.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}: join again")
+        raise RefusalError(ErrorCode.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}: join again")
     if client.rejoin_by_ms is not None and client.rejoin_by_ms < now:
         groups.remove(group_id, event.member_id, None)
-        raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{event.member_id} did not join within its rebalance timeout")
+        raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{event.member_id} did not join within its rebalance timeout")
     client.heartbeat_ms = now
     if not client.must_sync and member.has_changed():
         assigned, _ = member.sync()
@@ -154,26 +154,26 @@ def _sender(groups: ConsumerGroups, group_id: str, event: Sync | Heartbeat, peer
 def _sync(client: ClientMember, event: Sync) -> Synced:
     protocol = next(iter(protocols_of(client)))
     if event.protocol_type not in (None, CONSUMER_TYPE) or event.protocol not in (None, protocol):
-        return Synced(event.request, Code.INCONSISTENT_GROUP_PROTOCOL)
+        return Synced(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     if client.must_sync:
-        return Synced(event.request, Code.REBALANCE_IN_PROGRESS)
+        return Synced(event.request, ErrorCode.REBALANCE_IN_PROGRESS)
     client.rejoin_by_ms = None
-    return Synced(event.request, Code.NONE, CONSUMER_TYPE, protocol, assignment_of(client, client.assigned))
+    return Synced(event.request, ErrorCode.NONE, CONSUMER_TYPE, protocol, assignment_of(client, client.assigned))
 
 
 def _heartbeat(client: ClientMember, event: Heartbeat) -> HeartbeatResult:
     member = client.membership
     if not client.must_sync and member.owned.keys() <= client.assigned:
-        return HeartbeatResult(event.request, Code.NONE)
+        return HeartbeatResult(event.request, ErrorCode.NONE)
     if client.rejoin_by_ms is None:
         client.rejoin_by_ms = clock.boot_ms() + member.settings["max_poll_interval_ms"]
-    return HeartbeatResult(event.request, Code.REBALANCE_IN_PROGRESS)
+    return HeartbeatResult(event.request, ErrorCode.REBALANCE_IN_PROGRESS)
 
 
-def _leave(groups: ConsumerGroups, group_id: str, leaving: Leaving) -> Code:
+def _leave(groups: ConsumerGroups, group_id: str, leaving: Leaving) -> ErrorCode:
     """Remove a client of either protocol: an administrator may do that."""
     try:
         groups.remove(group_id, *leaving)
     except RefusalError as error:
-        return _CLASSIC_CODES.get(error.kafka_code) or Code(error.kafka_code)
-    return Code.NONE
+        return _CLASSIC_CODES.get(error.kafka_code) or ErrorCode(error.kafka_code)
+    return ErrorCode.NONE

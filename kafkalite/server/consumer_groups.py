@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite import config
 from kafkalite.errors import ConfigError, FencedMemberError, KafkaliteError, StaleMemberEpochError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.group_records import ClassicMemberMetadata
 from kafkalite.formats.schemas.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
 from kafkalite.local.groups.admin import group_type
@@ -44,7 +45,6 @@ from kafkalite.local.groups.state_machine import (
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
 from kafkalite.server.admission import Admission, MemberKey, Peer, subscription_bytes
-from kafkalite.server.classic_events import Code
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import descriptors
@@ -59,13 +59,11 @@ from kafkalite.system.member_file import HEARTBEAT, file_name
 
 ASSIGNORS: Final = {None: None, "uniform": "cooperative-sticky", "range": "range"}
 """Kafka's names for server-side assignors. Without a name, the group chooses."""
-COORDINATOR_LOAD_IN_PROGRESS: Final = 14
-INVALID_REQUEST: Final = 42
 CODES: Final[Mapping[str, int]] = {
-    "unknown_member_id": Code.UNKNOWN_MEMBER_ID,
-    "fenced_member_epoch": Code.FENCED_MEMBER_EPOCH,
-    "unreleased_instance_id": Code.UNRELEASED_INSTANCE_ID,
-    "inconsistent_protocol": Code.UNSUPPORTED_ASSIGNOR,
+    "unknown_member_id": ErrorCode.UNKNOWN_MEMBER_ID,
+    "fenced_member_epoch": ErrorCode.FENCED_MEMBER_EPOCH,
+    "unreleased_instance_id": ErrorCode.UNRELEASED_INSTANCE_ID,
+    "inconsistent_protocol": ErrorCode.UNSUPPORTED_ASSIGNOR,
 }
 """Kafka's codes for the reasons of a `GroupError`."""
 
@@ -195,7 +193,7 @@ class ConsumerGroups:
     def admit(self, group_id: str, member: Member, peer: Peer | None) -> ClientMember:
         """Act for a member of a classic group, which the caller is going to record. Raises `RefusalError`."""
         if self._engine.member_files.is_alive(member.member_id):
-            raise RefusalError(INVALID_REQUEST, f"{member.member_id} is a member of another group")
+            raise RefusalError(ErrorCode.INVALID_REQUEST, f"{member.member_id} is a member of another group")
         self._admission.admit((group_id, member.member_id), peer, _retained_bytes(member.topics, member.classic))
         return self._adopt(group_id, member)
 
@@ -208,7 +206,7 @@ class ConsumerGroups:
         client = self._find(group_id, member_id)
         if client is None or instance_id not in (None, client.membership.settings["group_instance_id"]):
             self._named(group_id, member_id, instance_id)
-            raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{member_id} has left group {group_id!r}: join again")
+            raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} has left group {group_id!r}: join again")
         self._admission.move((group_id, member_id), peer)
         return client
 
@@ -274,7 +272,7 @@ class ConsumerGroups:
         check_group_id(request.group_id)
         try:
             if request.member_epoch < STATIC_LEAVE_EPOCH:
-                raise RefusalError(INVALID_REQUEST, f"the member epoch {request.member_epoch} is not valid")
+                raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member epoch {request.member_epoch} is not valid")
             if request.member_epoch < 0:
                 self.remove(
                     request.group_id, request.member_id, request.instance_id,
@@ -293,24 +291,26 @@ class ConsumerGroups:
             return self._respond(client, request)
         except FencedMemberError as error:
             reason = error.__cause__
-            code = CODES[reason.reason] if isinstance(reason, GroupError) else Code.UNKNOWN_MEMBER_ID
-            if code == Code.UNKNOWN_MEMBER_ID and (lost := self._clients.get((request.group_id, request.member_id))):
+            code = CODES[reason.reason] if isinstance(reason, GroupError) else ErrorCode.UNKNOWN_MEMBER_ID
+            if code == ErrorCode.UNKNOWN_MEMBER_ID and (
+                lost := self._clients.get((request.group_id, request.member_id))
+            ):
                 self._forget(lost)
             raise RefusalError(code, str(error)) from error
         except ConfigError as error:  # a classic group with members, or a share group
-            raise RefusalError(Code.GROUP_ID_NOT_FOUND, str(error)) from error
+            raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
 
     def _existing(self, request: ConsumerGroupHeartbeatRequest) -> ClientMember:
         group_id, member_id, epoch = request.group_id, request.member_id, request.member_epoch
         client = self._find(group_id, member_id)
         if client is None or request.instance_id not in (None, client.membership.settings["group_instance_id"]):
             is_away = self._named(group_id, member_id, request.instance_id).is_away
-            code = Code.FENCED_MEMBER_EPOCH if is_away else Code.UNKNOWN_MEMBER_ID
+            code = ErrorCode.FENCED_MEMBER_EPOCH if is_away else ErrorCode.UNKNOWN_MEMBER_ID
             raise RefusalError(code, f"{member_id} has left group {group_id!r}: join again")
         listed = request.topic_partitions
         if epoch != client.assigned_epoch and not (client.knows(epoch) and listed is not None and client.owns(listed)):
             raise RefusalError(
-                Code.FENCED_MEMBER_EPOCH,
+                ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}: join again",
             )
         return client
@@ -319,14 +319,20 @@ class ConsumerGroups:
         """Return a recorded client by its instance id if there is one, or else by its id. Raises `RefusalError`."""
         members = self._recorded(group_id)
         if members is None:
-            raise RefusalError(Code.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id!r}: join with epoch 0")
+            raise RefusalError(
+                ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id!r}: join with epoch 0"
+            )
         member = members.get(member_id)
         if instance_id is not None:
             member = next((one for one in members.values() if one.instance_id == instance_id), None)
         if member is None or not member.is_client:
-            raise RefusalError(Code.UNKNOWN_MEMBER_ID, f"{member_id} is not a member of group {group_id!r}: join again")
+            raise RefusalError(
+                ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} is not a member of group {group_id!r}: join again"
+            )
         if member_id not in ("", member.member_id):
-            raise RefusalError(Code.FENCED_INSTANCE_ID, f"instance {instance_id!r} is member {member.member_id} now")
+            raise RefusalError(
+                ErrorCode.FENCED_INSTANCE_ID, f"instance {instance_id!r} is member {member.member_id} now"
+            )
         return member
 
     def _find(self, group_id: str, member_id: str) -> ClientMember | None:
@@ -349,9 +355,9 @@ class ConsumerGroups:
         """Add a new member, or one that has lost its partitions and is rejoining."""
         member_id = request.member_id or new_member_id(client_id)
         if len(member_id.encode()) > MAX_MEMBER_ID_SIZE or member_id.endswith(file_name(member_id)):
-            raise RefusalError(INVALID_REQUEST, f"the member id {member_id[:80]!r} is not valid: use a UUID")
+            raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id[:80]!r} is not valid: use a UUID")
         if request.rebalance_timeout_ms < 0:
-            raise RefusalError(INVALID_REQUEST, "a client that joins must send its rebalance timeout")
+            raise RefusalError(ErrorCode.INVALID_REQUEST, "a client that joins must send its rebalance timeout")
         client = self._find(request.group_id, member_id)
         is_new = client is None
         instance_id = self._instance_id(request, client)
@@ -360,7 +366,9 @@ class ConsumerGroups:
             members_of_store(self._engine).remove_dead_members()
             is_away_elsewhere = files.find(member_id) and member_id not in (self._recorded(request.group_id) or ())
             if is_away_elsewhere or files.is_alive(member_id):  # the id names its file, in all groups
-                raise RefusalError(INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
+                raise RefusalError(
+                    ErrorCode.INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID"
+                )
             self._admission.admit((request.group_id, member_id), peer)
             settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
             client = self._create(request.group_id, member_id, settings, client_host)
@@ -389,7 +397,7 @@ class ConsumerGroups:
             return None if member is None else member.instance_id
         if client and client.sent_epoch and client.membership.settings["group_instance_id"] == request.instance_id:
             raise RefusalError(
-                Code.UNRELEASED_INSTANCE_ID,
+                ErrorCode.UNRELEASED_INSTANCE_ID,
                 f"instance {request.instance_id!r} is still a member of group {request.group_id!r}: leave first",
             )
         return request.instance_id
@@ -448,7 +456,9 @@ class ConsumerGroups:
             return
         assignor = subscription.get("server_assignor")
         if assignor not in ASSIGNORS:
-            raise RefusalError(Code.UNSUPPORTED_ASSIGNOR, f"there is no assignor {assignor!r}: use uniform or range")
+            raise RefusalError(
+                ErrorCode.UNSUPPORTED_ASSIGNOR, f"there is no assignor {assignor!r}: use uniform or range"
+            )
         names = tuple({*subscription.get("subscribed_topic_names", ()), *subscription.get("matching", ())})
         member = client.membership
         self._admission.admit((member.group_id, member.member_id), peer, _retained_bytes(names, classic))
@@ -477,7 +487,9 @@ class ConsumerGroups:
             client.take(assigned - member.owned.keys(), member.epoch)
             member.applied()
         if not member.epoch and client.classic is None:
-            raise RefusalError(COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry")
+            raise RefusalError(
+                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry"
+            )
         is_behind = request.member_epoch == 0 or request.member_epoch < client.assigned_epoch
         is_new = assigned != client.assigned or is_behind or is_full
         client.assigned_epoch, client.assigned = member.epoch, assigned
@@ -549,7 +561,9 @@ class ConsumerGroups:
         client = self._clients.get((group_id, member_id))
         if client is not None:
             if epoch != client.assigned_epoch and client.classic is not None:
-                raise RefusalError(Code.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}, not {epoch}")
+                raise RefusalError(
+                    ErrorCode.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}, not {epoch}"
+                )
             if epoch != client.assigned_epoch:
                 raise StaleMemberEpochError(f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}")
         elif (member_id or epoch >= 0) and self._recorded(group_id) is not None:
@@ -558,22 +572,22 @@ class ConsumerGroups:
 
     def commit(
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _instance_id: str | None = None
-    ) -> dict[TopicPartition, Code]:
+    ) -> dict[TopicPartition, ErrorCode]:
         """Commit a client's offsets, and return a code for each."""
         codes = self._commit(group_id, offsets, member_id, epoch)
         return codes if self._clients[group_id, member_id].classic is None else _with_generations(codes)
 
     def commit_in_transaction(
         self, group_id: str, offsets: Offsets, write: Write, member_id: str, epoch: int, _instance_id: str | None = None
-    ) -> dict[TopicPartition, Code]:
+    ) -> dict[TopicPartition, ErrorCode]:
         """Like `commit`, for offsets in a transaction. Producers expect a different code for a stale epoch."""
         return _with_generations(self._commit(group_id, offsets, member_id, epoch, write))
 
     def _commit(
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, write: Write | None = None
-    ) -> dict[TopicPartition, Code]:
+    ) -> dict[TopicPartition, ErrorCode]:
         client = self._clients[group_id, member_id]
-        code = Code.NONE if client.may_commit(epoch, offsets) else Code.STALE_MEMBER_EPOCH
+        code = ErrorCode.NONE if client.may_commit(epoch, offsets) else ErrorCode.STALE_MEMBER_EPOCH
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
 
     def _refuse_foreign(self, client: ClientMember, offsets: Offsets, snapshot: Snapshot) -> None:
@@ -593,10 +607,10 @@ class ConsumerGroups:
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
 
 
-def _with_generations(codes: Mapping[TopicPartition, Code]) -> dict[TopicPartition, Code]:
+def _with_generations(codes: Mapping[TopicPartition, ErrorCode]) -> dict[TopicPartition, ErrorCode]:
     """Return the codes of a commit for a client that knows generations, but no member epochs."""
-    stale = Code.STALE_MEMBER_EPOCH
-    return {partition: Code.ILLEGAL_GENERATION if code is stale else code for partition, code in codes.items()}
+    stale = ErrorCode.STALE_MEMBER_EPOCH
+    return {partition: ErrorCode.ILLEGAL_GENERATION if code is stale else code for partition, code in codes.items()}
 
 
 def _retained_bytes(names: Sequence[str], classic: ClassicMemberMetadata | None) -> int:

@@ -8,7 +8,7 @@ from typing import Any, Final, Self, TypeVar, Unpack
 from kafkalite.api.store import Store, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings, resolved
 from kafkalite.errors import ClosedError, ConfigError, GroupNotFoundError
-from kafkalite.formats.schemas.error_names import ERROR_CODES
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.faults import Fault, Faults
@@ -111,8 +111,8 @@ class ControlledServer:
         Raises:
             ConfigError: An argument is invalid, or the API does not support it.
         """
-        code = ERROR_CODES.get(error) if isinstance(error, str) else error
-        if type(code) is not int or not code or not -1 <= code < 2**15:
+        code = ErrorCode.__members__.get(error) if isinstance(error, str) else error
+        if not isinstance(code, int) or isinstance(code, bool) or not code or not -1 <= code < 2**15:
             raise ConfigError(
                 f"error={error!r} is not valid: pass a name or code such as 'NOT_LEADER_OR_FOLLOWER' or 6"
             )

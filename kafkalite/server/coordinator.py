@@ -10,10 +10,11 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import GROUPS, Threads, call_in_loop, outcome
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
-from kafkalite.server.classic_events import Answer, Code, Event, Rebalance
+from kafkalite.server.classic_events import Answer, Event, Rebalance
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.error_code import RefusalError
@@ -45,15 +46,15 @@ class Groups(NamedTuple):
         kind = "Consumer" if is_known else self.classic.type_of(group_id)
         if kind == "Share" or (kind is None and epoch >= 0):
             is_generation = kind is None and (is_old or is_transactional)
-            code = Code.ILLEGAL_GENERATION if is_generation else Code.GROUP_ID_NOT_FOUND
+            code = ErrorCode.ILLEGAL_GENERATION if is_generation else ErrorCode.GROUP_ID_NOT_FOUND
             raise RefusalError(code, f"there is no consumer group {group_id!r}: join it first")
         is_away = kind == "Consumer" and not is_known and self.consumer.is_away(group_id, member_id)
         if is_old and (is_known or is_away) and not self.consumer.is_classic(group_id, member_id):
             raise RefusalError(
-                Code.UNSUPPORTED_VERSION, "a member with group.protocol=consumer needs version 9 or later"
+                ErrorCode.UNSUPPORTED_VERSION, "a member with group.protocol=consumer needs version 9 or later"
             )
         if is_away:
-            code = Code.ILLEGAL_GENERATION if is_transactional or is_old else Code.STALE_MEMBER_EPOCH
+            code = ErrorCode.ILLEGAL_GENERATION if is_transactional or is_old else ErrorCode.STALE_MEMBER_EPOCH
             raise RefusalError(code, f"member {member_id} has left group {group_id!r}: join again")
 
 

@@ -1,16 +1,7 @@
 """Maps errors to Kafka's error codes. Each class in `errors.py` has one."""
 
-from typing import Final
-
 from kafkalite.errors import InvalidRequestError, KafkaliteError, NotLeaderError, ProducerFencedError
-
-UNKNOWN_SERVER_ERROR: Final = -1
-COORDINATOR_NOT_AVAILABLE: Final = 15
-NOT_COORDINATOR: Final = 16
-NOT_CONTROLLER: Final = 41
-INVALID_PRODUCER_EPOCH: Final = 47
-INVALID_TXN_STATE: Final = 48
-TRANSACTION_ABORTABLE: Final = 120
+from kafkalite.formats.schemas.error_codes import ErrorCode
 
 
 class RefusalError(KafkaliteError):
@@ -25,12 +16,12 @@ def code_of(error: KafkaliteError) -> int:
     """Return Kafka's code for an error."""
     if isinstance(error, RefusalError):
         return error.kafka_code
-    return UNKNOWN_SERVER_ERROR if error.code is None else error.code
+    return ErrorCode.UNKNOWN_SERVER_ERROR if error.code is None else error.code
 
 
 def controller_code_of(error: KafkaliteError) -> int:
     """Return the code for a request to the controller, which is the leader. Clients then look it up again."""
-    return NOT_CONTROLLER if isinstance(error, NotLeaderError) else code_of(error)
+    return ErrorCode.NOT_CONTROLLER if isinstance(error, NotLeaderError) else code_of(error)
 
 
 def forwarded_code_of(error: KafkaliteError) -> int:
@@ -50,19 +41,19 @@ def coordinator_code_of(error: KafkaliteError) -> int:
     Clients retry after these two codes. NOT_ENOUGH_REPLICAS, for example, would be fatal to a member or a transaction.
     """
     if isinstance(error, NotLeaderError):
-        return NOT_COORDINATOR
-    return COORDINATOR_NOT_AVAILABLE if error.retriable else code_of(error)
+        return ErrorCode.NOT_COORDINATOR
+    return ErrorCode.COORDINATOR_NOT_AVAILABLE if error.retriable else code_of(error)
 
 
 def fencing_code_of(error: KafkaliteError, *, knows_fencing: bool) -> int:
     """Return the code for a transaction's error. Older versions report fencing as INVALID_PRODUCER_EPOCH."""
     is_old = isinstance(error, ProducerFencedError) and not knows_fencing
-    return INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)
+    return ErrorCode.INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)
 
 
 def abortable(code: int) -> int:
     """Return the code of a write outside of its transaction, for clients that can abort and continue (KIP-890)."""
-    return TRANSACTION_ABORTABLE if code == INVALID_TXN_STATE else code
+    return ErrorCode.TRANSACTION_ABORTABLE if code == ErrorCode.INVALID_TXN_STATE else code
 
 
 def refuse_blank(**fields: str | None) -> None:

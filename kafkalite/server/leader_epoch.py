@@ -10,13 +10,11 @@ from typing import Final
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.read.log_reader import bounds, read_batch
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
-FENCED_LEADER_EPOCH: Final = 74
-UNKNOWN_LEADER_EPOCH: Final = 75
-NOT_LEADER_OR_FOLLOWER: Final = 6
 UNSPECIFIED: Final = -1
 NOT_LEADING: Final = -2
 """Replaces the current epoch when another host is the leader."""
@@ -27,10 +25,10 @@ MAX_ATTEMPTS: Final = 3
 def mismatch(requested: int, current: int) -> int:
     """Return the error code for a request with this epoch, or 0 if it is the current one."""
     if current == NOT_LEADING:
-        return NOT_LEADER_OR_FOLLOWER
+        return ErrorCode.NOT_LEADER_OR_FOLLOWER
     if requested in (UNSPECIFIED, current):
         return 0
-    return FENCED_LEADER_EPOCH if requested < current else UNKNOWN_LEADER_EPOCH
+    return ErrorCode.FENCED_LEADER_EPOCH if requested < current else ErrorCode.UNKNOWN_LEADER_EPOCH
 
 
 def end_of(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int:

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.formats.schemas.consumer_protocol import SubscribedTopics, owned_partitions
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.group_records import ClassicMember, GroupMetadata
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log, state_machine
@@ -27,7 +28,7 @@ from kafkalite.local.groups.state_machine import NONE, Member, Partitions
 from kafkalite.local.groups.step import Stepped, step
 from kafkalite.log import Guard
 from kafkalite.server.admission import Peer
-from kafkalite.server.classic_events import Answer, Code, Event, Heartbeat, Join, Rebalance, Sync, Tick
+from kafkalite.server.classic_events import Answer, Event, Heartbeat, Join, Rebalance, Sync, Tick
 from kafkalite.server.classic_group import ClassicGroup, ClassicGroupMember
 from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.classic_members import answer, assignment_of, classic_metadata, protocols_of, replace_instance
@@ -73,7 +74,10 @@ class Migration:
         if isinstance(event, Join) and not self._has_members(group_id):
             return self._classic.step(group_id, event, peer)
         response = answer(self._consumer, group_id, event, peer)
-        if not isinstance(event, Heartbeat | Sync) or getattr(response, "code", None) is Code.REBALANCE_IN_PROGRESS:
+        if (
+            not isinstance(event, Heartbeat | Sync)
+            or getattr(response, "code", None) is ErrorCode.REBALANCE_IN_PROGRESS
+        ):
             self._try_downgrade(group_id)
         return [response]
 
@@ -94,7 +98,7 @@ class Migration:
                     if group.members:
                         classic_log.check_upgrade(group.record(clock.now_ms()))
                 except ConfigError as error:
-                    raise RefusalError(Code.GROUP_ID_NOT_FOUND, str(error)) from error
+                    raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
                 self._upgrade(group)
             replace_instance(self._consumer, group_id, request.instance_id, is_classic=False)
         outcome = self._consumer.heartbeat(request, client_id, client_host, access, peer)
@@ -140,7 +144,7 @@ class Migration:
         except BaseException:
             self._consumer.discard(clients.values())
             raise
-        self._interrupted += group.abandon(Code.REBALANCE_IN_PROGRESS)
+        self._interrupted += group.abandon(ErrorCode.REBALANCE_IN_PROGRESS)
         self._classic.reload(group_id)
         self._consumer.discard(client for member_id, client in clients.items() if member_id not in owned)
         for member_id, partitions in owned.items():

@@ -17,9 +17,9 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTransactionalIdError,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups.group_log import Committed, offset_records
 from kafkalite.model import TopicPartition
-from kafkalite.server.classic_events import Code
 from kafkalite.storage import internal
 from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
@@ -36,8 +36,8 @@ Check = Callable[[Snapshot], None]
 
 
 def commit(
-    engine: Engine, group_id: str, offsets: Offsets, code: Code, check: Check, write: Write | None = None
-) -> dict[TopicPartition, Code]:
+    engine: Engine, group_id: str, offsets: Offsets, code: ErrorCode, check: Check, write: Write | None = None
+) -> dict[TopicPartition, ErrorCode]:
     """Commit these offsets, unless `code` refuses them all; return a code for each.
 
     `write` records them in a transaction. Its producer errors are raised.
@@ -58,23 +58,23 @@ def commit(
     except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
         raise
     except OffsetOutOfRangeError:  # repartitioned just now
-        codes |= dict.fromkeys(accepted, Code.OFFSET_OUT_OF_RANGE)
+        codes |= dict.fromkeys(accepted, ErrorCode.OFFSET_OUT_OF_RANGE)
     except StaleMemberEpochError:
-        codes |= dict.fromkeys(accepted, Code.STALE_MEMBER_EPOCH)
+        codes |= dict.fromkeys(accepted, ErrorCode.STALE_MEMBER_EPOCH)
     except (GroupNotEmptyError, FencedMemberError):
-        codes |= dict.fromkeys(accepted, Code.UNKNOWN_MEMBER_ID)
+        codes |= dict.fromkeys(accepted, ErrorCode.UNKNOWN_MEMBER_ID)
     except KafkaliteError:
-        codes |= dict.fromkeys(accepted, Code.COORDINATOR_NOT_AVAILABLE)
+        codes |= dict.fromkeys(accepted, ErrorCode.COORDINATOR_NOT_AVAILABLE)
     return codes
 
 
-def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> Code:
+def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> ErrorCode:
     try:
         topic = engine.topic(topic_partition.topic)
         topic.log_id(topic_partition.partition)
         topic.refuse_stale(topic_partition.partition, committed.offset)
     except OffsetOutOfRangeError:
-        return Code.OFFSET_OUT_OF_RANGE
+        return ErrorCode.OFFSET_OUT_OF_RANGE
     except LookupError:
-        return Code.UNKNOWN_TOPIC_OR_PARTITION
-    return Code.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else Code.NONE
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return ErrorCode.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else ErrorCode.NONE

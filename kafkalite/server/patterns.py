@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from kafkalite.config import MIB
 from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.system import clock
 
-INVALID_REGULAR_EXPRESSION: Final = 128
 MAX_PATTERN_MEMORY: Final = MIB
 """Bytes of a compiled pattern and its automaton: enough for thousands of alternatives. RE2 caches 128 patterns."""
 MAX_UNICODE_CLASSES: Final = 100
@@ -50,4 +50,4 @@ def matching(pattern: str, names: Iterable[str]) -> list[str]:
 
 
 def _refusal(pattern: str, problem: str) -> RefusalError:
-    return RefusalError(INVALID_REGULAR_EXPRESSION, f"the pattern {pattern[:80]!r} {problem}")
+    return RefusalError(ErrorCode.INVALID_REGULAR_EXPRESSION, f"the pattern {pattern[:80]!r} {problem}")

@@ -17,12 +17,12 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import compression, envelope, kafka_v2
 from kafkalite.formats.records.envelope import CODEC_BITS, HEADER_SIZE, SealedBatch
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.storage import append_rules
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.encoder import header_size, missing_key
 
-INVALID_RECORD: Final = 87
 OLD_MAGICS: Final = (0, 1)
 MAX_NAMED_RECORDS: Final = 1000
 """Invalid records of one batch that a response names."""
@@ -40,11 +40,13 @@ class RefusedRecordsError(RefusalError):
 def check_framing(batch: bytes | memoryview) -> None:
     """Raise a permanent error unless these bytes are exactly one batch. Clients would resend a corrupt one."""
     if len(batch) < HEADER_SIZE:
-        raise RefusalError(INVALID_RECORD, f"a producer sent {len(batch)} bytes, which are less than a record batch")
+        raise RefusalError(
+            ErrorCode.INVALID_RECORD, f"a producer sent {len(batch)} bytes, which are less than a record batch"
+        )
     base_offset, length, _, magic, _ = envelope.PREFIX.unpack_from(batch)
     if length + envelope.LENGTH_FIELD_END != len(batch) or magic in OLD_MAGICS:
         raise RefusalError(
-            INVALID_RECORD,
+            ErrorCode.INVALID_RECORD,
             f"a producer sent {len(batch)} bytes with a batch of magic {magic} and length {length}: send exactly one "
             "batch of magic 2 for each partition",
         )

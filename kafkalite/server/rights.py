@@ -3,18 +3,19 @@
 from collections.abc import Mapping
 from typing import Final
 
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.model import AclOperation, ResourceType
 
 Rights = Mapping[ResourceType, AclOperation]
 """What an API needs: one operation for each type of resource that it touches."""
 
-REFUSALS: Final[Mapping[ResourceType, int]] = {
-    "TOPIC": 29,
-    "GROUP": 30,
-    "CLUSTER": 31,
-    "TRANSACTIONAL_ID": 53,
+REFUSALS: Final[Mapping[ResourceType, ErrorCode]] = {
+    "TOPIC": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    "GROUP": ErrorCode.GROUP_AUTHORIZATION_FAILED,
+    "CLUSTER": ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
+    "TRANSACTIONAL_ID": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
-"""Kafka's error codes for a missing permission: TOPIC_AUTHORIZATION_FAILED and so on."""
+"""Kafka's error codes for a missing permission."""
 
 OPERATIONS: Final[Mapping[AclOperation, int]] = {
     "ALL": 2,

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.threads import Threads
 from kafkalite.backend import ShareConfig
 from kafkalite.errors import InvalidRequestError, KafkaliteError, StoreBusyError, UnknownTopicError
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.local.share_groups.membership import Client
@@ -45,11 +46,6 @@ OPEN: Final = 0
 CLOSE: Final = -1
 """The special member epochs and share session epochs."""
 
-UNKNOWN_MEMBER_ID: Final = 25
-INVALID_REQUEST: Final = 42
-FENCED_MEMBER_EPOCH: Final = 110
-SHARE_SESSION_NOT_FOUND: Final = 122
-INVALID_SHARE_SESSION_EPOCH: Final = 123
 
 Assignment = Mapping[bytes, int]
 """Topics by id, with their numbers of partitions."""
@@ -150,10 +146,13 @@ class ShareGroups:
         """Record a member's heartbeat and its current subscription. Raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:
-            raise RefusalError(UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again")
+            raise RefusalError(
+                ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again"
+            )
         if epoch not in (session.member_epoch, session.previous_epoch):
             raise RefusalError(
-                FENCED_MEMBER_EPOCH, f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again"
+                ErrorCode.FENCED_MEMBER_EPOCH,
+                f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again",
             )
         session.seen_at = clock.monotonic()
         self._admission.move((group_id, member_id), peer)
@@ -190,7 +189,9 @@ class ShareGroups:
         """End a membership. The client may acknowledge its records until its session ends. Raises `RefusalError`."""
         session = self._sessions.get((group_id, member_id))
         if session is None or session.member_epoch == JOIN:
-            raise RefusalError(UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: it has left")
+            raise RefusalError(
+                ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: it has left"
+            )
         session.member_epoch = JOIN
         await self._threads.call(session.member.leave)
         await self._forget(session)
@@ -218,12 +219,14 @@ class ShareGroups:
         session = self._sessions.get((group_id, member_id))
         if session is None or session.stream is None:
             raise RefusalError(
-                SHARE_SESSION_NOT_FOUND, f"member {member_id!r} of {group_id!r} has no share session: open one"
+                ErrorCode.SHARE_SESSION_NOT_FOUND,
+                f"member {member_id!r} of {group_id!r} has no share session: open one",
             )
         if epoch != CLOSE:
             if epoch != session.epoch:
                 raise RefusalError(
-                    INVALID_SHARE_SESSION_EPOCH, f"the share session is at epoch {session.epoch}, not {epoch}: open one"
+                    ErrorCode.INVALID_SHARE_SESSION_EPOCH,
+                    f"the share session is at epoch {session.epoch}, not {epoch}: open one",
                 )
             session.advance()
         session.seen_at = clock.monotonic()
@@ -250,7 +253,7 @@ class ShareGroups:
     ) -> ShareSession:
         check_group_id(group_id)
         if not 0 < len(member_id) <= MAX_MEMBER_ID_LENGTH:
-            raise RefusalError(INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
+            raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
         key = group_id, member_id
         session = self._sessions.get(key)
         self._admission.admit(key, peer, subscription_bytes(topics))

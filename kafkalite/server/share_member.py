@@ -10,13 +10,14 @@ records and aborted transactions, which the client would not see, are finished h
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from kafkalite import config
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
@@ -29,10 +30,6 @@ from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from kafkalite.system.member_file import MemberFile, new_name
-
-INVALID_REQUEST: Final = 42
-GROUP_ID_NOT_FOUND: Final = 69
-INVALID_RECORD_STATE: Final = 121
 
 PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
@@ -134,7 +131,7 @@ class ServedMember:
             if self._file is None:
                 engine.member_files.end(file)
             if isinstance(error, ConfigError):
-                raise RefusalError(GROUP_ID_NOT_FOUND, str(error)) from error
+                raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
             raise
         self._file = file
 
@@ -182,7 +179,8 @@ class ServedMember:
                 one.type for one in some
             }:
                 errors[partition_id] = RefusalError(
-                    INVALID_RECORD_STATE, "this group's locks cannot be renewed: set share.renew.acknowledge.enable"
+                    ErrorCode.INVALID_RECORD_STATE,
+                    "this group's locks cannot be renewed: set share.renew.acknowledge.enable",
                 )
             elif some:
                 valid[key] = some
@@ -194,7 +192,7 @@ class ServedMember:
             return dict.fromkeys(keys, error) | errors
         for key, one in step.refused:
             errors[key.topic.topic_id, key.partition] = RefusalError(
-                INVALID_REQUEST if one.is_beyond_end else INVALID_RECORD_STATE,
+                ErrorCode.INVALID_REQUEST if one.is_beyond_end else ErrorCode.INVALID_RECORD_STATE,
                 f"this member does not hold offsets {one.first} to {one.last}: acknowledge records once, before their "
                 "locks expire",
             )

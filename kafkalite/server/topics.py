@@ -17,6 +17,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnknownTopicIdError,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.error_code import RefusalError, code_of
@@ -30,9 +31,6 @@ MAX_QUOTED: Final = 251
 """The maximum length of a name quoted in an error message, which a response may repeat for each partition."""
 MAX_SUBSCRIPTION_LENGTH: Final = 256 * 1024
 """The maximum total length of a member's subscribed topic names. Each change of the group reads them again."""
-POLICY_VIOLATION: Final = 44
-INVALID_REQUEST: Final = 42
-INVALID_REPLICA_ASSIGNMENT: Final = 39
 
 T = TypeVar("T")
 
@@ -41,7 +39,7 @@ def check_count(count: int) -> int:
     """Return a number of partitions that a client may choose; raises `InvalidPartitionsError`, `RefusalError`."""
     if count > MAX_PARTITIONS_PER_REQUEST:
         raise RefusalError(
-            POLICY_VIOLATION,
+            ErrorCode.POLICY_VIOLATION,
             f"{count} partitions are more than the {MAX_PARTITIONS_PER_REQUEST} that a client may request",
         )
     return check_partitions(count)
@@ -51,7 +49,8 @@ def check_subscription(names: Sequence[str]) -> None:
     """Raise `RefusalError` if a client's subscription is too large."""
     if sum(map(len, names)) + len(names) > MAX_SUBSCRIPTION_LENGTH:
         raise RefusalError(
-            INVALID_REQUEST, f"{len(names)} topic names are too many for one subscription: subscribe to a pattern"
+            ErrorCode.INVALID_REQUEST,
+            f"{len(names)} topic names are too many for one subscription: subscribe to a pattern",
         )
 
 
@@ -59,7 +58,8 @@ def check_replicas(assignments: Iterable[Sequence[int]], brokers: Collection[int
     """Raise `RefusalError` unless each partition is assigned to different brokers that exist."""
     if not all(ids and len({*ids} & {*brokers}) == len(ids) for ids in assignments):
         raise RefusalError(
-            INVALID_REPLICA_ASSIGNMENT, f"the brokers are {', '.join(map(str, brokers))}: assign partitions to these"
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            f"the brokers are {', '.join(map(str, brokers))}: assign partitions to these",
         )
 
 
@@ -70,7 +70,9 @@ def repeated(names: Iterable[T]) -> set[T]:
 
 def named_twice(name: str | None) -> RefusalError:
     """Return the error for a topic that a request would change twice."""
-    return RefusalError(INVALID_REQUEST, f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once")
+    return RefusalError(
+        ErrorCode.INVALID_REQUEST, f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once"
+    )
 
 
 def lookup_code_of(error: KafkaliteError, name: str | None) -> int:
@@ -173,12 +175,13 @@ class PartitionBudget:
             self._existing = self._topics.partition_count()
         if self._added and self._added + count > MAX_PARTITIONS_PER_REQUEST:
             raise RefusalError(
-                POLICY_VIOLATION,
+                ErrorCode.POLICY_VIOLATION,
                 f"one request may add {MAX_PARTITIONS_PER_REQUEST} partitions: send the rest in another one",
             )
         if self._existing + self._added + count > MAX_TOTAL_PARTITIONS:
             raise RefusalError(
-                POLICY_VIOLATION, f"clients may create at most {MAX_TOTAL_PARTITIONS} partitions: delete unused topics"
+                ErrorCode.POLICY_VIOLATION,
+                f"clients may create at most {MAX_TOTAL_PARTITIONS} partitions: delete unused topics",
             )
         self._added += count
 

@@ -20,13 +20,13 @@ from kafkalite import FencedMemberError, OffsetOutOfRangeError, Store, TopicPart
 from kafkalite.api.store import engine_of
 from kafkalite.console.search import search
 from kafkalite.formats.records import control, native
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.metrics import StoreCollector
 from kafkalite.model import REPARTITION_GAP, REPEATS, GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
 from kafkalite.server import offsets
-from kafkalite.server.classic_events import Code
 from kafkalite.server.partition_log import PartitionLogs, Wanted
 from kafkalite.storage.maintenance import copy_topics
 from tests.conftest import OpenStore, require
@@ -120,8 +120,8 @@ def test_old_offsets_are_refused_everywhere(store: Store, topic: Raw) -> None:
     added = TopicPartition("t", 2)
     for write in (None, lambda *_: []):  # OffsetCommit and TxnOffsetCommit, in groups of both protocols
         sent = {FIRST: Committed(70), added: Committed(0)}
-        codes = offsets.commit(engine_of(store), "g", sent, Code.NONE, lambda _: None, write)
-        assert codes == {FIRST: Code.OFFSET_OUT_OF_RANGE, added: Code.NONE}
+        codes = offsets.commit(engine_of(store), "g", sent, ErrorCode.NONE, lambda _: None, write)
+        assert codes == {FIRST: ErrorCode.OFFSET_OUT_OF_RANGE, added: ErrorCode.NONE}
     assert read_offsets(engine_of(store), "g")[FIRST] == translated[FIRST]
     with pytest.raises(kafkalite.OffsetConflictError):
         topic.append(b"x", partition=0, expected_end_offset=len(list(topic.read(0))))

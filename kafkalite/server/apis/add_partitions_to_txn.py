@@ -14,6 +14,7 @@ from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -23,14 +24,12 @@ from kafkalite.server.transactions import ProducerOf
 
 KNOWS_FENCING: Final = 2
 LAST_OF_CLIENTS: Final = 3
-CLUSTER_AUTHORIZATION_FAILED: Final = 31
-OPERATION_NOT_ATTEMPTED: Final = 55
 
 
 async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
     if call.version > LAST_OF_CLIENTS:
-        return AddPartitionsToTxnResponse(error_code=CLUSTER_AUTHORIZATION_FAILED)
+        return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     codes = await call.run(_add, request, call)
     topics = [
         AddPartitionsToTxnTopicResult(
@@ -62,7 +61,7 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
         except KafkaliteError as error:
             codes[topic_partition] = code_of(error)
     if len(logs) < len(codes):
-        return {topic_partition: code or OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
+        return {topic_partition: code or ErrorCode.OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
     producer = ProducerOf(
         request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
     )

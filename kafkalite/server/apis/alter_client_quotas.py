@@ -13,11 +13,11 @@ from kafkalite.formats.schemas.apis.alter_client_quotas import (
     AlteredEntry,
     EntryData,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.quotas import alter_quotas
 
 
@@ -41,7 +41,10 @@ def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
             raise ConfigError("a byte rate is a whole number: round it")
         alter_quotas(call.broker.engine, entity, changes, is_trial=is_trial)
     except KafkaliteError as error:
-        code, message = INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error), str(error)
+        code, message = (
+            ErrorCode.INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error),
+            str(error),
+        )
     return EntryData(error_code=code, error_message=message, entity=list(parts.values()))
 
 

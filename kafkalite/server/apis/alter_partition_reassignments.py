@@ -2,8 +2,6 @@
 assignment.
 """
 
-from typing import Final
-
 from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.alter_partition_reassignments import (
@@ -14,14 +12,12 @@ from kafkalite.formats.schemas.apis.alter_partition_reassignments import (
     ReassignablePartitionResponse,
     ReassignableTopicResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-
-INVALID_REPLICA_ASSIGNMENT: Final = 39
-NO_REASSIGNMENT_IN_PROGRESS: Final = 85
 
 
 async def alter_partition_reassignments(
@@ -48,9 +44,12 @@ def _handle(request: AlterPartitionReassignmentsRequest, call: Call) -> AlterPar
 def _partition(name: str, wanted: ReassignablePartition, call: Call) -> ReassignablePartitionResponse:
     code, message, brokers = 0, None, sorted(call.brokers.addresses)
     if wanted.replicas is None:
-        code, message = NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
+        code, message = ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
     elif sorted(wanted.replicas) != brokers:
-        code, message = INVALID_REPLICA_ASSIGNMENT, f"every broker has every partition: assign it to {brokers}"
+        code, message = (
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            f"every broker has every partition: assign it to {brokers}",
+        )
     try:
         call.broker.topics.find(name).log_id(wanted.partition_index)
     except KafkaliteError as error:

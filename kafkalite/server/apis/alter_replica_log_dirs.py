@@ -1,7 +1,5 @@
 """AlterReplicaLogDirs, versions 1 and 2: the store is a broker's only log directory, so a replica can only stay."""
 
-from typing import Final
-
 from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.alter_replica_log_dirs import (
@@ -11,13 +9,12 @@ from kafkalite.formats.schemas.apis.alter_replica_log_dirs import (
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-
-LOG_DIR_NOT_FOUND: Final = 57
 
 
 async def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
@@ -30,7 +27,7 @@ def _handle(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogD
     path = str(call.broker.engine.here().path)
     codes: dict[str, dict[int, int]] = {}
     for directory in request.dirs:
-        code = refusal or (0 if directory.path == path else LOG_DIR_NOT_FOUND)
+        code = refusal or (0 if directory.path == path else ErrorCode.LOG_DIR_NOT_FOUND)
         for topic in directory.topics:
             for number in topic.partitions:
                 codes.setdefault(topic.name, {})[number] = code or _code(topic.name, number, call)

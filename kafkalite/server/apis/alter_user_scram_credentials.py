@@ -14,7 +14,8 @@ from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from kafkalite.server.apis.describe_user_scram_credentials import DUPLICATE_RESOURCE, NUMBERS, RESOURCE_NOT_FOUND
+from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.server.apis.describe_user_scram_credentials import NUMBERS
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
@@ -33,8 +34,6 @@ Change = ScramCredentialDeletion | ScramCredentialUpsertion
 
 BY_NUMBER: Final = {number: mechanism for mechanism, number in NUMBERS.items()}
 MIN_ITERATIONS: Final = 4096
-UNSUPPORTED_SASL_MECHANISM: Final = 33
-UNACCEPTABLE_CREDENTIAL: Final = 93
 
 
 async def alter_user_scram_credentials(
@@ -56,7 +55,7 @@ def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCr
         if not error_code:
             change_user(call.broker.engine, name, {BY_NUMBER[one.mechanism]: _credential(one) for one in changes})
     except KafkaliteError as error:
-        error_code = RESOURCE_NOT_FOUND if isinstance(error, ConfigError) else controller_code_of(error)
+        error_code = ErrorCode.RESOURCE_NOT_FOUND if isinstance(error, ConfigError) else controller_code_of(error)
         message = str(error)
     return AlterUserScramCredentialsResult(user=name, error_code=error_code, error_message=message)
 
@@ -65,20 +64,20 @@ def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str
     """Return Kafka's error code and message for invalid changes, or 0 and None."""
     mechanisms = {change.mechanism for change in changes}
     if not mechanisms <= BY_NUMBER.keys():
-        return UNSUPPORTED_SASL_MECHANISM, f"use one of {', '.join(NUMBERS)}"
+        return ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"use one of {', '.join(NUMBERS)}"
     if len(mechanisms) < len(changes):
         first = BY_NUMBER[changes[0].mechanism]
         if isinstance(changes[0], ScramCredentialDeletion) and first not in credentials(call.broker.engine, name):
-            return RESOURCE_NOT_FOUND, f"user {name!r} has no {first} credential to delete"
-        return DUPLICATE_RESOURCE, f"a credential of user {name!r} is changed twice"
+            return ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no {first} credential to delete"
+        return ErrorCode.DUPLICATE_RESOURCE, f"a credential of user {name!r} is changed twice"
     try:
         check_user_name(name)
     except ConfigError as error:
-        return UNACCEPTABLE_CREDENTIAL, str(error)
+        return ErrorCode.UNACCEPTABLE_CREDENTIAL, str(error)
     for change in changes:
         if isinstance(change, ScramCredentialUpsertion) and not _is_valid(change):
             return (
-                UNACCEPTABLE_CREDENTIAL,
+                ErrorCode.UNACCEPTABLE_CREDENTIAL,
                 f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salted password of the hash's size",
             )
     return 0, None

@@ -17,12 +17,11 @@ from kafkalite.formats.schemas.apis.api_versions import (
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 
-UNSUPPORTED_VERSION = 35
-INVALID_REQUEST = 42
 FIRST_WITH_SOFTWARE = 3
 SOFTWARE = re.compile(r"(?![.-])[a-zA-Z0-9.-]++(?<![.-])")
 """A valid name or version of a client's software (KIP-511)."""
@@ -38,9 +37,9 @@ async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsRe
         and ENDPOINT.serves(call.version)
         and not all(map(SOFTWARE.fullmatch, names))
     ):
-        return ApiVersionsResponse(error_code=INVALID_REQUEST, api_keys=())
+        return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST, api_keys=())
     return ApiVersionsResponse(
-        error_code=0 if ENDPOINT.serves(call.version) else UNSUPPORTED_VERSION,
+        error_code=0 if ENDPOINT.serves(call.version) else ErrorCode.UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,
         supported_features=[
             SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()

@@ -12,6 +12,7 @@ from kafkalite.formats.schemas.apis.create_acls import (
     CreateAclsRequest,
     CreateAclsResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
 from kafkalite.server.call import Call
@@ -19,7 +20,6 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.rights import OPERATIONS
-from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.acls import add_acls, check_acl
 
 
@@ -36,7 +36,7 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
         name = call.client.principal
         if acls and call.broker.authorizer.locks_out(call.client, acls):
             raise RefusalError(
-                INVALID_REQUEST,
+                ErrorCode.INVALID_REQUEST,
                 f"these would be the first ACLs, and {name} could not change them again: allow it "
                 f"ALTER on the cluster in the same request, or start the server with super.users={name}",
             )
@@ -48,7 +48,7 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
         AclCreationResult(error_code=0)
         if isinstance(one, Acl)
         else AclCreationResult(
-            error_code=INVALID_REQUEST if isinstance(one, ConfigError) else forwarded_code_of(one),
+            error_code=ErrorCode.INVALID_REQUEST if isinstance(one, ConfigError) else forwarded_code_of(one),
             error_message=str(one),
         )
         for one in outcomes

@@ -1,25 +1,25 @@
 """CreateDelegationToken, versions 1 to 3: refused, as by a Kafka broker without `delegation.token.secret.key`."""
 
-from typing import Final
-
 from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.create_delegation_token import (
     CREATE_DELEGATION_TOKEN,
     CreateDelegationTokenRequest,
     CreateDelegationTokenResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.authentication import ANONYMOUS
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
 
-AUTH_DISABLED: Final = 61
-REQUEST_NOT_ALLOWED: Final = 64
-
 
 def token_refusal(call: Call) -> int:
     """Return the error code for any request about tokens."""
-    return REQUEST_NOT_ALLOWED if call.client.principal == f"User:{ANONYMOUS}" else AUTH_DISABLED
+    return (
+        ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
+        if call.client.principal == f"User:{ANONYMOUS}"
+        else ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED
+    )
 
 
 async def create_delegation_token(request: CreateDelegationTokenRequest, call: Call) -> CreateDelegationTokenResponse:

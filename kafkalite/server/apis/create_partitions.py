@@ -9,18 +9,12 @@ from kafkalite.formats.schemas.apis.create_partitions import (
     CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.topics import (
-    INVALID_REPLICA_ASSIGNMENT,
-    PartitionBudget,
-    check_count,
-    check_replicas,
-    named_twice,
-    repeated,
-)
+from kafkalite.server.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
@@ -42,7 +36,9 @@ def _outcome(
         count = call.topic(wanted.name).missing(check_count(wanted.count))
         if wanted.assignments is not None:
             if len(wanted.assignments) != count:
-                raise RefusalError(INVALID_REPLICA_ASSIGNMENT, f"{count} partitions are new: assign each of them")
+                raise RefusalError(
+                    ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"{count} partitions are new: assign each of them"
+                )
             check_replicas((one.broker_ids for one in wanted.assignments), call.brokers.addresses)
         budget.take(count)
         if not is_trial:

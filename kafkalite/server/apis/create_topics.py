@@ -17,6 +17,7 @@ from kafkalite.formats.schemas.apis.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server import configs
 from kafkalite.server.call import Call
@@ -24,17 +25,8 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-from kafkalite.server.topics import (
-    INVALID_REPLICA_ASSIGNMENT,
-    PartitionBudget,
-    check_count,
-    check_replicas,
-    named_twice,
-    repeated,
-)
+from kafkalite.server.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
 from kafkalite.storage.catalog import check_name
-
-INVALID_REPLICATION_FACTOR = 38
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
@@ -108,7 +100,7 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
     """Return the partition count. Every broker has every partition, whatever replicas the client requests."""
     if wanted.replication_factor != -1 and not 1 <= wanted.replication_factor <= len(brokers):
         raise RefusalError(
-            INVALID_REPLICATION_FACTOR,
+            ErrorCode.INVALID_REPLICATION_FACTOR,
             f"the replication factor {wanted.replication_factor} is not valid: the number of brokers is {len(brokers)}",
         )
     if wanted.assignments:
@@ -116,7 +108,9 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
             raise InvalidRequestError("with assignments, set the number of partitions and the replication factor to -1")
         check_count(len(wanted.assignments))
         if sorted(one.partition_index for one in wanted.assignments) != list(range(len(wanted.assignments))):
-            raise RefusalError(INVALID_REPLICA_ASSIGNMENT, "the partitions have gaps or repeats: number them from 0")
+            raise RefusalError(
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT, "the partitions have gaps or repeats: number them from 0"
+            )
         check_replicas((one.broker_ids for one in wanted.assignments), brokers)
         return len(wanted.assignments)
     return default if wanted.num_partitions == -1 else check_count(wanted.num_partitions)

@@ -12,12 +12,12 @@ from kafkalite.formats.schemas.apis.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.read.log_reader import bounds
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.topics import POLICY_VIOLATION
 from kafkalite.storage.catalog import TopicState
 
 ALL = -1
@@ -44,7 +44,9 @@ def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> 
     try:
         topic = call.topic(name)
         if "delete" not in topic.settings["cleanup_policy"]:
-            raise RefusalError(POLICY_VIOLATION, f"topic {name!r} is only compacted: add delete to its cleanup.policy")
+            raise RefusalError(
+                ErrorCode.POLICY_VIOLATION, f"topic {name!r} is only compacted: add delete to its cleanup.policy"
+            )
         results = [_planned(topic, one, call) for one in wanted]
         accepted = sorted((one.partition_index, one.low_watermark) for one in results if not one.error_code)
         if accepted:

@@ -14,13 +14,13 @@ from kafkalite.formats.schemas.apis.describe_acls import (
     DescribeAclsResource,
     DescribeAclsResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import OPERATIONS
-from kafkalite.server.topics import INVALID_REQUEST
 from kafkalite.storage.acls import acls_of, has_name
 
 W = TypeVar("W", bound=str)
@@ -96,7 +96,9 @@ def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
     for word, each in numbers.items():
         if each == number:
             return word
-    raise RefusalError(INVALID_REQUEST, f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}")
+    raise RefusalError(
+        ErrorCode.INVALID_REQUEST, f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}"
+    )
 
 
 def _chosen(numbers: Mapping[W, int], number: int, what: str) -> W | None:

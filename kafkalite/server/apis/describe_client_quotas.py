@@ -14,6 +14,7 @@ from kafkalite.formats.schemas.apis.describe_client_quotas import (
     EntryData,
     ValueData,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
@@ -24,7 +25,6 @@ EXACTLY: Final = 0
 DEFAULT: Final = 1
 ANY: Final = 2
 ENTITY_TYPES: Final = ("user", "client-id", "ip")
-UNSUPPORTED_VERSION: Final = 35
 
 
 async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> DescribeClientQuotasResponse:
@@ -56,7 +56,8 @@ def _validate(components: Sequence[ComponentData]) -> None:
     for one in components:
         if one.entity_type not in ENTITY_TYPES:
             raise RefusalError(
-                UNSUPPORTED_VERSION, f"there is no entity type {one.entity_type[:80]!r}: use user or client-id"
+                ErrorCode.UNSUPPORTED_VERSION,
+                f"there is no entity type {one.entity_type[:80]!r}: use user or client-id",
             )
         if one.match_type not in (EXACTLY, DEFAULT, ANY) or (one.match is None) == (one.match_type == EXACTLY):
             raise InvalidRequestError("a filter has match type 0 with a name, or match type 1 or 2 without one")

@@ -9,6 +9,7 @@ from kafkalite.formats.schemas.apis.describe_cluster import (
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
@@ -16,14 +17,16 @@ from kafkalite.server.rights import NOT_ASKED
 
 BROKERS: Final = 1
 CONTROLLERS: Final = 2
-MISMATCHED_ENDPOINT_TYPE: Final = 114
-UNSUPPORTED_ENDPOINT_TYPE: Final = 115
 
 
 async def describe_cluster(request: DescribeClusterRequest, call: Call) -> DescribeClusterResponse:
     """Return the brokers, with their advertised addresses."""
     if request.endpoint_type != BROKERS:
-        code = MISMATCHED_ENDPOINT_TYPE if request.endpoint_type == CONTROLLERS else UNSUPPORTED_ENDPOINT_TYPE
+        code = (
+            ErrorCode.MISMATCHED_ENDPOINT_TYPE
+            if request.endpoint_type == CONTROLLERS
+            else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE
+        )
         return DescribeClusterResponse(
             error_code=code, error_message="this is a broker, not a controller: ask for brokers",
             endpoint_type=BROKERS, cluster_id="", brokers=(),

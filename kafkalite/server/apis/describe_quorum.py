@@ -13,6 +13,7 @@ from kafkalite.formats.schemas.apis.describe_quorum import (
     QuorumTopic,
     ReplicaState,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -23,7 +24,6 @@ from kafkalite.system import clock
 
 METADATA: Final = "__cluster_metadata"
 """What Kafka calls this log. No client can read it."""
-UNKNOWN_TOPIC_OR_PARTITION: Final = 3
 UNKNOWN: Final = -1
 
 
@@ -56,8 +56,8 @@ async def describe_quorum(request: DescribeQuorumRequest, call: Call) -> Describ
 
 def _unknown(number: int) -> QuorumPartition:
     return QuorumPartition(
-        partition_index=number, error_code=UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0, high_watermark=0,
-        error_message=f"only partition 0 of {METADATA} has a quorum",
+        partition_index=number, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0,
+        high_watermark=0, error_message=f"only partition 0 of {METADATA} has a quorum",
     )  # fmt: skip
 
 

@@ -13,12 +13,13 @@ from kafkalite.formats.schemas.apis.describe_topic_partitions import (
     DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED, REFUSALS
-from kafkalite.server.topics import INVALID_REQUEST, lookup_code_of
+from kafkalite.server.topics import lookup_code_of
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
 """The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""
@@ -36,7 +37,7 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
     cursor = request.cursor
     if cursor is not None and (cursor.partition_index < 0 or (names and cursor.topic_name not in names)):
         return DescribeTopicPartitionsResponse(
-            topics=[_topic(name, NO_UUID, (), call, INVALID_REQUEST) for name in names]
+            topics=[_topic(name, NO_UUID, (), call, ErrorCode.INVALID_REQUEST) for name in names]
         )
     if not names:
         names = [one.name for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
@@ -69,7 +70,7 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
 def _topic(
     name: str, topic_id: bytes, numbers: Sequence[int], call: Call, code: int = 0
 ) -> DescribeTopicPartitionsResponseTopic:
-    brokers, is_refused = call.brokers, code in (INVALID_REQUEST, REFUSALS["TOPIC"])
+    brokers, is_refused = call.brokers, code in (ErrorCode.INVALID_REQUEST, REFUSALS["TOPIC"])
     replicas, offline = list(brokers.addresses), brokers.offline
     partitions = [
         DescribeTopicPartitionsResponsePartition(

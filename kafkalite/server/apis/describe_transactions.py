@@ -10,14 +10,12 @@ from kafkalite.formats.schemas.apis.describe_transactions import (
     TopicData,
     TransactionState,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.transactions.transaction_log import read
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
-
-INVALID_REQUEST = 42
-TRANSACTIONAL_ID_NOT_FOUND = 105
 
 
 async def describe_transactions(request: DescribeTransactionsRequest, call: Call) -> DescribeTransactionsResponse:
@@ -32,7 +30,7 @@ def _state(name: str, call: Call) -> TransactionState:
         return _refused(name, REFUSALS["TRANSACTIONAL_ID"])
     found = engine.read(lambda snapshot: read(snapshot, name))
     if found.producer_id < 0:
-        return _refused(name, TRANSACTIONAL_ID_NOT_FOUND if name else INVALID_REQUEST)
+        return _refused(name, ErrorCode.TRANSACTIONAL_ID_NOT_FOUND if name else ErrorCode.INVALID_REQUEST)
     topics = [
         TopicData(topic=topic, partitions=[one.partition for one in topic_partitions])
         for topic, topic_partitions in groupby(sorted(found.partitions), lambda topic_partition: topic_partition.topic)

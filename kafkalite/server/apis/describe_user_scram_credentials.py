@@ -10,6 +10,7 @@ from kafkalite.formats.schemas.apis.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
@@ -19,8 +20,6 @@ from kafkalite.storage.users import credentials, user_names
 
 NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """Kafka's numbers for the mechanisms."""
-RESOURCE_NOT_FOUND: Final = 91
-DUPLICATE_RESOURCE: Final = 92
 
 
 async def describe_user_scram_credentials(
@@ -42,7 +41,9 @@ def _results(request: DescribeUserScramCredentialsRequest, call: Call) -> list[D
 
 def _duplicate(name: str) -> DescribeUserScramCredentialsResult:
     return DescribeUserScramCredentialsResult(
-        user=name, error_code=DUPLICATE_RESOURCE, error_message=f"the request names user {name!r} twice: name it once"
+        user=name,
+        error_code=ErrorCode.DUPLICATE_RESOURCE,
+        error_message=f"the request names user {name!r} twice: name it once",
     )
 
 
@@ -50,7 +51,7 @@ def _described(name: str, call: Call) -> DescribeUserScramCredentialsResult:
     found = credentials(call.broker.engine, name)
     if not found:
         return DescribeUserScramCredentialsResult(
-            user=name, error_code=RESOURCE_NOT_FOUND, error_message=f"there is no user {name!r}"
+            user=name, error_code=ErrorCode.RESOURCE_NOT_FOUND, error_message=f"there is no user {name!r}"
         )
     infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
     return DescribeUserScramCredentialsResult(user=name, error_code=0, credential_infos=infos)

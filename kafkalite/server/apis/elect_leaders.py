@@ -1,7 +1,5 @@
 """ElectLeaders, versions 0 to 2: every partition has its one replica as its leader, so there is nothing to elect."""
 
-from typing import Final
-
 from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.elect_leaders import (
@@ -11,12 +9,11 @@ from kafkalite.formats.schemas.apis.elect_leaders import (
     PartitionResult,
     ReplicaElectionResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-
-ELECTION_NOT_NEEDED: Final = 84
 
 
 async def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
@@ -44,7 +41,7 @@ def _partition(name: str, number: int, call: Call) -> PartitionResult:
     except KafkaliteError as error:
         return PartitionResult(partition_id=number, error_code=code_of(error), error_message=str(error))
     return PartitionResult(
-        partition_id=number, error_code=ELECTION_NOT_NEEDED, error_message="its only replica leads it"
+        partition_id=number, error_code=ErrorCode.ELECTION_NOT_NEEDED, error_message="its only replica leads it"
     )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kafkalite.aio.threads import READS
-from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
+from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.fetch import (
     FETCH,
     AbortedTransaction,
@@ -20,18 +20,18 @@ from kafkalite.formats.schemas.apis.fetch import (
     FetchTopic,
     PartitionData,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import UNKNOWN_LEADER_EPOCH, UNSPECIFIED, mismatch
+from kafkalite.server.leader_epoch import UNSPECIFIED, mismatch
 from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 
-FETCH_SESSION_ID_NOT_FOUND: Final = 70
 FULL_FETCH_EPOCHS: Final = (0, -1)
 """Session epochs of a request that names all its partitions. Its session id does not matter."""
 READ_COMMITTED: Final = 1
@@ -65,7 +65,7 @@ class _Found(NamedTuple):
 async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     """Read, and wait until there is enough."""
     if request.session_epoch not in FULL_FETCH_EPOCHS:
-        return FetchResponse(error_code=FETCH_SESSION_ID_NOT_FOUND, responses=())
+        return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND, responses=())
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
     found = await _read_in_thread(request, call)
     while found.size < min(request.min_bytes, MAX_MIN_BYTES) and found.ends and not deadline.passed():
@@ -151,9 +151,10 @@ async def _wait_for_change(broker: Broker, found: _Found, deadline: Deadline) ->
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:
     if isinstance(outcome, int):
+        is_null = outcome in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_LEADER_EPOCH)
         return PartitionData(
             partition_index=partition, error_code=outcome, high_watermark=-1, records=(),
-            aborted_transactions=None if outcome in (OffsetOutOfRangeError.code, UNKNOWN_LEADER_EPOCH) else (),
+            aborted_transactions=None if is_null else (),
         )  # fmt: skip
     aborted = [
         AbortedTransaction(producer_id=one.producer_id, first_offset=one.first_offset) for one in outcome.aborted

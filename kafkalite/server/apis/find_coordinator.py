@@ -10,6 +10,7 @@ from kafkalite.formats.schemas.apis.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.model import ResourceType
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
@@ -19,8 +20,6 @@ from kafkalite.server.limits import Limits
 
 KINDS: Final[Sequence[ResourceType]] = ("GROUP", "TRANSACTIONAL_ID")
 """What a key is, by its type."""
-COORDINATOR_NOT_AVAILABLE: Final = 15
-INVALID_REQUEST: Final = 42
 
 
 async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindCoordinatorResponse:
@@ -45,12 +44,12 @@ def _found(key_type: int, key: str, brokers: Brokers, call: Call) -> Coordinator
     try:
         if not 0 <= key_type < len(KINDS):
             raise RefusalError(
-                INVALID_REQUEST, f"this server coordinates groups and producers, not keys of type {key_type}"
+                ErrorCode.INVALID_REQUEST, f"this server coordinates groups and producers, not keys of type {key_type}"
             )
         call.check(KINDS[key_type], key)
     except RefusalError as error:
         return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error.kafka_code, error_message=str(error))
-    code = 0 if host else COORDINATOR_NOT_AVAILABLE
+    code = 0 if host else ErrorCode.COORDINATOR_NOT_AVAILABLE
     return Coordinator(key=key, node_id=brokers.leader, host=host, port=port, error_code=code, error_message=None)
 
 

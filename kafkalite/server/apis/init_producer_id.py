@@ -14,14 +14,13 @@ from kafkalite.formats.schemas.apis.init_producer_id import (
     InitProducerIdRequest,
     InitProducerIdResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, fencing_code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.storage.commit import new_producer_id
 
-INVALID_REQUEST: Final = 42
-INVALID_TRANSACTION_TIMEOUT: Final = 50
 KNOWS_FENCING: Final = 4
 
 
@@ -30,13 +29,13 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
     name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
     code = await call.run(_refusal, name, call)
     if not code and (request.producer_id == -1) != (request.producer_epoch == -1):
-        code = INVALID_REQUEST
+        code = ErrorCode.INVALID_REQUEST
     if code:
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
     if name is None:
         return InitProducerIdResponse(error_code=0, producer_id=new_producer_id(), producer_epoch=0)
     if not 0 < timeout_ms <= call.broker.settings["transaction_max_timeout_ms"]:
-        return InitProducerIdResponse(error_code=INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
+        return InitProducerIdResponse(error_code=ErrorCode.INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
     claimed = None if request.producer_id < 0 else (request.producer_id, request.producer_epoch)
     try:
         found = await call.write(call.broker.transactions.claim, name, timeout_ms, claimed)

@@ -8,9 +8,10 @@ from kafkalite.formats.schemas.apis.join_group import (
     JoinGroupResponse,
     JoinGroupResponseMember,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Code, Join, Joined, Protocol
+from kafkalite.server.classic_events import Join, Joined, Protocol
 from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
@@ -58,7 +59,7 @@ def _check_session_timeout(request: JoinGroupRequest, call: Call) -> None:
         call.check("GROUP", request.group_id)
         check_group_id(request.group_id)
         raise RefusalError(
-            Code.INVALID_SESSION_TIMEOUT,
+            ErrorCode.INVALID_SESSION_TIMEOUT,
             f"session.timeout.ms={request.session_timeout_ms} is out of range: use {minimum} to {maximum}",
         )
 

@@ -10,7 +10,7 @@ from kafkalite.formats.schemas.apis.list_config_resources import (
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from kafkalite.server.apis.api_versions import UNSUPPORTED_VERSION
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.configs import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from kafkalite.server.endpoint import Endpoint
@@ -30,7 +30,7 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
         return ListConfigResourcesResponse(error_code=0, config_resources=())
     types = set(request.resource_types)
     if not types <= {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}:
-        return ListConfigResourcesResponse(error_code=UNSUPPORTED_VERSION, config_resources=())
+        return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, config_resources=())
     names = await call.run(call.broker.engine.topic_names)
     found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [
         (BROKER, str(one)) for one in call.brokers.addresses

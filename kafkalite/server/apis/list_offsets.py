@@ -17,6 +17,7 @@ from kafkalite.formats.schemas.apis.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
@@ -37,10 +38,7 @@ FIRST_VERSIONS: Final = {
     EARLIEST_PENDING_UPLOAD: 11,
 }
 """The special timestamps, and the versions that introduced them."""
-UNSUPPORTED_VERSION: Final = 35
 READ_COMMITTED: Final = 1
-INVALID_REQUEST: Final = 42
-REQUEST_TIMED_OUT: Final = 7
 BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE, EARLIEST_PENDING_UPLOAD)
 MAX_SEARCH_SECONDS: Final = 5.0
 """CPU time for searches by timestamp, each of which decodes a batch. The client retries the other partitions."""
@@ -69,7 +67,7 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
                 _one(topic.name, one, call, reads_committed, cpu_end)
                 if counts[topic.name, one.partition_index] == 1 and not refusal
                 else ListOffsetsPartitionResponse(
-                    partition_index=one.partition_index, error_code=refusal or INVALID_REQUEST
+                    partition_index=one.partition_index, error_code=refusal or ErrorCode.INVALID_REQUEST
                 )
                 for one in {one.partition_index: one for one in topic.partitions}.values()
             ],
@@ -85,9 +83,9 @@ def _one(
     number, timestamp_ms = wanted.partition_index, wanted.timestamp
     code = mismatch(wanted.current_leader_epoch, call.broker.leader_epoch)
     if not code and timestamp_ms not in BOUNDS and clock.thread_cpu_seconds() > cpu_end:
-        code = REQUEST_TIMED_OUT
+        code = ErrorCode.REQUEST_TIMED_OUT
     if timestamp_ms < 0 and call.version < FIRST_VERSIONS.get(timestamp_ms, call.version + 1):
-        code = UNSUPPORTED_VERSION
+        code = ErrorCode.UNSUPPORTED_VERSION
     if code:
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code)
     try:

@@ -21,6 +21,7 @@ from kafkalite.formats.schemas.apis.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.brokers import Brokers
 from kafkalite.server.call import Call
@@ -29,11 +30,9 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
-from kafkalite.server.topics import INVALID_REQUEST, MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
+from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
 from kafkalite.storage.catalog import TopicState, check_name
 
-LEADER_NOT_AVAILABLE: Final = 5
-"""Clients retry, possibly on another broker."""
 FIRST_WITHOUT_NAME: Final = 12
 """The first version in which a topic may be named by its id."""
 MAX_CREATED_TOPICS: Final = 100
@@ -47,12 +46,14 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     wanted = request.topics or ()
     if call.version < FIRST_WITHOUT_NAME and any(one.name is None or one.topic_id != NO_UUID for one in wanted):
         refused = [
-            MetadataResponseTopic(error_code=INVALID_REQUEST, name=one.name or "", topic_id=one.topic_id, partitions=())
+            MetadataResponseTopic(
+                error_code=ErrorCode.INVALID_REQUEST, name=one.name or "", topic_id=one.topic_id, partitions=()
+            )
             for one in wanted
         ]
         return MetadataResponse(brokers=(), topics=refused)
     topics = await _topics_with_new_ones(request, call)
-    if any(topic.error_code == LEADER_NOT_AVAILABLE for topic in topics):
+    if any(topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE for topic in topics):
         response: MetadataResponse | None = await forward(METADATA, request, call)
         if response is not None:
             return response
@@ -74,7 +75,8 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
 
 async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
     topics = await call.run(_topics, request, call, {})
-    missing = [one.name for one in topics if one.name and one.error_code == LEADER_NOT_AVAILABLE][:MAX_CREATED_TOPICS]
+    missing = [one.name for one in topics if one.name and one.error_code == ErrorCode.LEADER_NOT_AVAILABLE]
+    del missing[MAX_CREATED_TOPICS:]
     if not missing:
         return topics
     try:
@@ -125,7 +127,11 @@ def _topics(
                 seen.add(topic.topic_id)
                 found.append(_described(topic, brokers, rights(topic)))
         except KafkaliteError as error:
-            code = LEADER_NOT_AVAILABLE if isinstance(error, NotLeaderError) else lookup_code_of(error, wanted.name)
+            code = (
+                ErrorCode.LEADER_NOT_AVAILABLE
+                if isinstance(error, NotLeaderError)
+                else lookup_code_of(error, wanted.name)
+            )
             missing = MetadataResponseTopic(error_code=code, name=wanted.name, topic_id=wanted.topic_id, partitions=())
             if request.include_topic_authorized_operations and wanted.name and isinstance(error, UnknownTopicError):
                 missing.topic_authorized_operations = call.authorized_operations("TOPIC", wanted.name)
@@ -145,12 +151,12 @@ def _find(
             raise
     call.check_creation(wanted.name)
     check_name(wanted.name)
-    raise errors.get(wanted.name) or RefusalError(LEADER_NOT_AVAILABLE, "the topic is being created")
+    raise errors.get(wanted.name) or RefusalError(ErrorCode.LEADER_NOT_AVAILABLE, "the topic is being created")
 
 
 def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResponseTopic:
     replicas, offline = list(brokers.addresses), brokers.offline
-    code = LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
+    code = ErrorCode.LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
     partitions = [
         MetadataResponsePartition(
             error_code=code, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,

@@ -14,6 +14,7 @@ from kafkalite.formats.schemas.apis.offset_delete import (
     OffsetDeleteResponseTopic,
 )
 from kafkalite.formats.schemas.consumer_protocol import SubscribedTopics
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.local.groups.admin import delete_unsubscribed_offsets
 from kafkalite.local.groups.classic_log import CONSUMER_TYPE
@@ -26,8 +27,6 @@ from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.storage.offsets import group_not_found
 
-GROUP_SUBSCRIBED_TO_TOPIC = 86
-
 
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
     """Delete all of them in one commit."""
@@ -37,7 +36,7 @@ async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDelet
         subscribed = await call.broker.coordinator.run(partial(_delete, request.group_id, wanted, call))
     except KafkaliteError as error:
         return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
-    codes |= {one: GROUP_SUBSCRIBED_TO_TOPIC for one in wanted if one.topic in subscribed}
+    codes |= {one: ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC for one in wanted if one.topic in subscribed}
     topics = [
         OffsetDeleteResponseTopic(
             name=topic.name,

@@ -19,6 +19,7 @@ from kafkalite.formats.schemas.apis.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
@@ -29,8 +30,6 @@ from kafkalite.server.limits import Limits
 
 NOTHING = Committed(-1)
 UNSTABLE = Committed(-1)
-UNSTABLE_OFFSET_COMMIT = 88
-COORDINATOR_LOAD_IN_PROGRESS = 14
 MAX_RESPONSE_BYTES = 64 << 20
 """Memory of the offsets in one response. Further groups get a retriable error, and the client retries them."""
 OFFSET_BYTES = 400
@@ -50,7 +49,9 @@ async def offset_fetch(request: OffsetFetchRequest, call: Call) -> OffsetFetchRe
 def _groups(request: OffsetFetchRequest, call: Call) -> list[OffsetFetchResponseGroup]:
     found, size = [], 0
     for one in request.groups:
-        group = OffsetFetchResponseGroup(group_id=one.group_id, topics=(), error_code=COORDINATOR_LOAD_IN_PROGRESS)
+        group = OffsetFetchResponseGroup(
+            group_id=one.group_id, topics=(), error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        )
         if size <= MAX_RESPONSE_BYTES:
             group = _group(one.group_id, one.topics, request.require_stable, call, one.member_id, one.member_epoch)
             size += sum(OFFSET_BYTES + len(each.metadata or "") for topic in group.topics for each in topic.partitions)
@@ -113,7 +114,7 @@ def _partition(number: int, committed: Committed, code: int = 0) -> OffsetFetchR
     return OffsetFetchResponsePartition(
         partition_index=number, committed_offset=committed.offset, metadata=committed.metadata,
         committed_leader_epoch=committed.leader_epoch,
-        error_code=UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
+        error_code=ErrorCode.UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
     )  # fmt: skip
 
 

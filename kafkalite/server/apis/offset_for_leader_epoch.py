@@ -10,10 +10,11 @@ from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, end_of, mismatch
+from kafkalite.server.leader_epoch import end_of, mismatch
 from kafkalite.server.limits import Limits
 
 
@@ -33,7 +34,7 @@ def _handle(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeader
 def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOffset:
     broker, number, epoch = call.broker, wanted.partition, wanted.leader_epoch
     code = mismatch(wanted.current_leader_epoch, broker.leader_epoch)
-    if code == NOT_LEADER_OR_FOLLOWER:
+    if code == ErrorCode.NOT_LEADER_OR_FOLLOWER:
         return EpochEndOffset(error_code=code, partition=number)
     try:
         topic = call.topic(name)

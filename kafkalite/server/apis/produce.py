@@ -36,6 +36,7 @@ from kafkalite.formats.schemas.apis.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.call import Call
@@ -49,9 +50,6 @@ from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
 
 ALL: Final = -1
-NOT_ENOUGH_REPLICAS_AFTER_APPEND: Final = 20
-INVALID_REQUIRED_ACKS: Final = 21
-UNSUPPORTED_FOR_MESSAGE_FORMAT: Final = 43
 FIRST_WITH_BATCHES: Final = 3
 FIRST_ABORTABLE: Final = 11
 FIRST_THAT_ADDS: Final = 12
@@ -108,7 +106,7 @@ def _confirmed(
         try:
             check_replicas(batch.topic, len(call.brokers.in_sync))
         except KafkaliteError as error:
-            return RefusalError(NOT_ENOUGH_REPLICAS_AFTER_APPEND, str(error))
+            return RefusalError(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, str(error))
     return outcome
 
 
@@ -145,9 +143,11 @@ def _response(
 def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
     """Return the error that refuses the whole request, or None."""
     if call.version < FIRST_WITH_BATCHES:
-        return RefusalError(UNSUPPORTED_FOR_MESSAGE_FORMAT, f"Produce {call.version} carries old record formats")
+        return RefusalError(
+            ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, f"Produce {call.version} carries old record formats"
+        )
     if request.acks not in (0, 1, -1):
-        return RefusalError(INVALID_REQUIRED_ACKS, f"acks={request.acks} is not valid: use 0, 1 or -1 (all)")
+        return RefusalError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks={request.acks} is not valid: use 0, 1 or -1 (all)")
     if request.transactional_id is not None:
         try:
             call.check("TRANSACTIONAL_ID", request.transactional_id)

@@ -7,8 +7,8 @@ from kafkalite.formats.schemas.apis.sasl_authenticate import (
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.log import log
-from kafkalite.server.authentication import ILLEGAL_SASL_STATE
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
@@ -20,7 +20,7 @@ async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> Sas
     login = call.authentication
     if not await login.is_offered():
         message = "the store has no users: run `kafkalite user add`, or disable SASL in the client"
-        return SaslAuthenticateResponse(error_code=ILLEGAL_SASL_STATE, error_message=message, auth_bytes=b"")
+        return SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, error_message=message, auth_bytes=b"")
     try:
         reply = await login.answer(bytes(request.auth_bytes))
     except AuthenticationError as error:

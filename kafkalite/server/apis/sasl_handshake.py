@@ -3,18 +3,13 @@
 Version 0, of clients before Kafka 1.0, would continue with messages without a header. It is refused.
 """
 
-from typing import Final
-
 from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.log import log
-from kafkalite.server.authentication import ILLEGAL_SASL_STATE
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
-
-UNSUPPORTED_SASL_MECHANISM: Final = 33
-UNSUPPORTED_VERSION: Final = 35
 
 
 async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHandshakeResponse:
@@ -22,10 +17,10 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
     login = call.authentication
     if not await login.is_offered():
         log().warning("a client tried to log in, but the store has no users: run `kafkalite user add`, or disable SASL")
-        return SaslHandshakeResponse(error_code=ILLEGAL_SASL_STATE, mechanisms=())
+        return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, mechanisms=())
     if call.version == 0:
-        return SaslHandshakeResponse(error_code=UNSUPPORTED_VERSION, mechanisms=login.mechanisms)
-    error_code = 0 if login.begin(request.mechanism) else UNSUPPORTED_SASL_MECHANISM
+        return SaslHandshakeResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, mechanisms=login.mechanisms)
+    error_code = 0 if login.begin(request.mechanism) else ErrorCode.UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(error_code=error_code, mechanisms=login.mechanisms)
 
 

@@ -9,12 +9,13 @@ from kafkalite.formats.schemas.apis.share_acknowledge import (
     ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.apis.share_fetch import SAME_LEADER, acknowledgements, check_names
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.share_groups import CLOSE, INVALID_SHARE_SESSION_EPOCH, OPEN
+from kafkalite.server.share_groups import CLOSE, OPEN
 
 
 async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> ShareAcknowledgeResponse:
@@ -24,7 +25,9 @@ async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> Sha
         check_names(request, call)
         by_partition = acknowledgements(request)
         if request.share_session_epoch == OPEN:
-            raise RefusalError(INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first")
+            raise RefusalError(
+                ErrorCode.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first"
+            )
         session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
         refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
         if request.share_session_epoch == CLOSE:

@@ -25,15 +25,16 @@ from kafkalite.formats.schemas.apis.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.leader import LeaderIdAndEpoch
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
+from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.limits import Limits
-from kafkalite.server.share_groups import CLOSE, INVALID_REQUEST, OPEN, ShareSession
+from kafkalite.server.share_groups import CLOSE, OPEN, ShareSession
 from kafkalite.server.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.system import clock
@@ -74,7 +75,9 @@ async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchRespo
         if request.is_renew_ack and any(
             (request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)
         ):
-            raise RefusalError(INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0")
+            raise RefusalError(
+                ErrorCode.INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0"
+            )
         by_partition = {one: some for one, some in acknowledgements(request).items() if some}
         session = await _session(request, call, has_acknowledgements=bool(by_partition))
         refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
@@ -94,7 +97,7 @@ def check_names(request: ShareFetchRequest | ShareAcknowledgeRequest, call: Call
     """Raise `RefusalError` unless a request names a member, and a group that the client may use."""
     call.check("GROUP", request.group_id or "")
     if request.group_id is None or not request.member_id:
-        raise RefusalError(INVALID_REQUEST, "the group id or the member id is missing: send both")
+        raise RefusalError(ErrorCode.INVALID_REQUEST, "the group id or the member id is missing: send both")
 
 
 def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Acknowledgements:
@@ -108,7 +111,7 @@ def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Ac
     count = sum(max(1, len(batch.acknowledge_types)) for batches in by_partition.values() for batch in batches)
     if count > MAX_ACKNOWLEDGEMENTS:
         raise RefusalError(
-            INVALID_REQUEST, f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}"
+            ErrorCode.INVALID_REQUEST, f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}"
         )
     return {one: _parse_batches(batches, may_renew=request.is_renew_ack) for one, batches in by_partition.items()}
 
@@ -120,7 +123,9 @@ def _parse_batches(batches: Sequence[AcknowledgementBatch], *, may_renew: bool) 
         is_valid = 0 <= first <= last and len(types) in (1, last - first + 1)
         if not is_valid or not all(0 <= one < len(ACKNOWLEDGE_TYPES) for one in types):
             problem = f"the acknowledgement of offsets {first} to {last} is not valid"
-            return RefusalError(INVALID_REQUEST, f"{problem}: send a type from 0 to 4 for each offset, or one for all")
+            return RefusalError(
+                ErrorCode.INVALID_REQUEST, f"{problem}: send a type from 0 to 4 for each offset, or one for all"
+            )
         if len(types) == 1:
             found.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
             continue
@@ -130,9 +135,13 @@ def _parse_batches(batches: Sequence[AcknowledgementBatch], *, may_renew: bool) 
                 found.append(Acknowledgement(first + start, first + end - 1, ACKNOWLEDGE_TYPES[types[start]]))
                 start = end
     if any(one.last >= other.first for one, other in pairwise(found)):
-        return RefusalError(INVALID_REQUEST, "the offsets do not ascend: acknowledge each offset once, in order")
+        return RefusalError(
+            ErrorCode.INVALID_REQUEST, "the offsets do not ascend: acknowledge each offset once, in order"
+        )
     if not may_renew and any(one.type is AcknowledgeType.RENEW for one in found):
-        return RefusalError(INVALID_REQUEST, "this request renews a lock: set IsRenewAck, in version 2 or later")
+        return RefusalError(
+            ErrorCode.INVALID_REQUEST, "this request renews a lock: set IsRenewAck, in version 2 or later"
+        )
     return found
 
 
@@ -141,14 +150,18 @@ async def _session(request: ShareFetchRequest, call: Call, *, has_acknowledgemen
     groups, names = call.broker.share_groups, (request.group_id or "", request.member_id or "")
     if request.share_session_epoch == OPEN:
         if has_acknowledgements:
-            raise RefusalError(INVALID_REQUEST, "a new share session holds no records: acknowledge in the next request")
+            raise RefusalError(
+                ErrorCode.INVALID_REQUEST, "a new share session holds no records: acknowledge in the next request"
+            )
         session = await groups.open(*names, Client(call.client_id, call.client_host), call.stream)
     else:
         session = groups.resume(*names, request.share_session_epoch)
     partition_ids = {(topic.topic_id, one.partition_index) for topic in request.topics for one in topic.partitions}
     new = partition_ids - session.partition_ids.keys()
     if len(session.partition_ids) + len(new) > MAX_SESSION_PARTITIONS:
-        raise RefusalError(INVALID_REQUEST, f"a share session has at most {MAX_SESSION_PARTITIONS} partitions")
+        raise RefusalError(
+            ErrorCode.INVALID_REQUEST, f"a share session has at most {MAX_SESSION_PARTITIONS} partitions"
+        )
     session.partition_ids.update(dict.fromkeys(sorted(new)))
     for forgotten in request.forgotten_topics_data:
         for partition in forgotten.partitions:
@@ -200,8 +213,8 @@ async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:
 def _refused(topic: FetchTopic) -> ShareFetchableTopicResponse:
     partitions = [
         PartitionData(
-            partition_index=one.partition_index, error_code=NOT_LEADER_OR_FOLLOWER,
-            acknowledge_error_code=NOT_LEADER_OR_FOLLOWER if one.acknowledgement_batches else 0,
+            partition_index=one.partition_index, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER,
+            acknowledge_error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER if one.acknowledgement_batches else 0,
         )
         for one in topic.partitions
     ]  # fmt: skip

@@ -5,8 +5,9 @@ from collections.abc import Hashable
 from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Code, Sync, Synced
+from kafkalite.server.classic_events import Sync, Synced
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
@@ -20,7 +21,7 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
 
     def event(answer: Hashable) -> Sync:
         if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
-            raise RefusalError(Code.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
+            raise RefusalError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
         return Sync(
             answer, request.member_id, request.generation_id, assignments, request.group_instance_id,
             request.protocol_type, request.protocol_name,

@@ -1,7 +1,5 @@
 """UpdateFeatures, versions 0 to 2: each feature has one level here, so an update can only confirm it."""
 
-from typing import Final
-
 from kafkalite.aio.threads import READS
 from kafkalite.formats.schemas.apis.update_features import (
     UPDATE_FEATURES,
@@ -9,13 +7,12 @@ from kafkalite.formats.schemas.apis.update_features import (
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
 )
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.apis.api_versions import FEATURES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import REFUSALS
-
-INVALID_UPDATE_VERSION: Final = 95
 
 
 async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateFeaturesResponse:
@@ -27,7 +24,7 @@ async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateF
             message = (
                 f"feature {one.feature[:100]!r} cannot have level {one.max_version_level}: the levels are {FEATURES}"
             )
-            return UpdateFeaturesResponse(error_code=INVALID_UPDATE_VERSION, error_message=message)
+            return UpdateFeaturesResponse(error_code=ErrorCode.INVALID_UPDATE_VERSION, error_message=message)
     results = [UpdatableFeatureResult(feature=one.feature, error_code=0) for one in request.feature_updates]
     return UpdateFeaturesResponse(error_code=0, results=results)
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.classic_events import (
     Answer,
-    Code,
     Heartbeat,
     Join,
     Joined,
@@ -56,12 +56,12 @@ class Script:
         fields = {"generation": self.group.generation} | fields
         return self.send(Sync(f"sync {next(self._numbers)}", member_id, assignments=assignments or {}, **fields))
 
-    def beat(self, member_id: str, generation: int | None = None, instance_id: str | None = None) -> Code:
+    def beat(self, member_id: str, generation: int | None = None, instance_id: str | None = None) -> ErrorCode:
         generation = self.group.generation if generation is None else generation
-        code: Code = self.send(Heartbeat(next(self._numbers), member_id, generation, instance_id)).code
+        code: ErrorCode = self.send(Heartbeat(next(self._numbers), member_id, generation, instance_id)).code
         return code
 
-    def leave(self, *members: Leaving) -> tuple[Code, ...]:
+    def leave(self, *members: Leaving) -> tuple[ErrorCode, ...]:
         left = self.send(Leave(next(self._numbers), members))
         assert isinstance(left, Left)
         return left.codes
@@ -97,10 +97,10 @@ def stable(script: Script) -> tuple[str, str]:
 def test_two_members_meet(script: Script) -> None:
     first = script.join("a")
     assert first == Joined(
-        "join a-1", Code.NONE, "a-1", 1, "consumer", "range", "a-1", (JoinedMember("a-1", None, b"topics"),)
+        "join a-1", ErrorCode.NONE, "a-1", 1, "consumer", "range", "a-1", (JoinedMember("a-1", None, b"topics"),)
     )
     assert script.join("b") is None, "a has to join again first"
-    assert script.beat("a-1") is Code.REBALANCE_IN_PROGRESS
+    assert script.beat("a-1") is ErrorCode.REBALANCE_IN_PROGRESS
     leader = script.join("a", "a-1")
     follower = script.last("b")
     assert (leader.generation, leader.leader, [one.member_id for one in leader.members]) == (2, "a-1", ["a-1", "b-2"])
@@ -114,12 +114,12 @@ def test_two_members_meet(script: Script) -> None:
 
 def test_a_dynamic_member_joins_with_its_id_first(script: Script) -> None:
     asked = script.join("a", must_know_id=True)
-    assert (asked.code, asked.member_id) == (Code.MEMBER_ID_REQUIRED, "a-1")
+    assert (asked.code, asked.member_id) == (ErrorCode.MEMBER_ID_REQUIRED, "a-1")
     assert script.group.state is State.EMPTY
-    assert script.join("a", "a-1", must_know_id=True).code is Code.NONE
+    assert script.join("a", "a-1", must_know_id=True).code is ErrorCode.NONE
     script.join("b", must_know_id=True)
     script.tick(10_000)
-    assert script.join("b", "b-3").code is Code.UNKNOWN_MEMBER_ID, "its id has expired"
+    assert script.join("b", "b-3").code is ErrorCode.UNKNOWN_MEMBER_ID, "its id has expired"
 
 
 def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
@@ -136,13 +136,13 @@ def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
 @pytest.mark.parametrize(
     ("fields", "code"),
     [
-        ({"protocols": ()}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocols": (Protocol("sticky", b""),)}, Code.INCONSISTENT_GROUP_PROTOCOL),
-        ({"member_id": "nobody"}, Code.UNKNOWN_MEMBER_ID),
-        ({"member_id": "a-1", "instance_id": "i"}, Code.UNKNOWN_MEMBER_ID),
+        ({"protocols": ()}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocols": (Protocol("sticky", b""),)}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"member_id": "nobody"}, ErrorCode.UNKNOWN_MEMBER_ID),
+        ({"member_id": "a-1", "instance_id": "i"}, ErrorCode.UNKNOWN_MEMBER_ID),
     ],
 )
-def test_joins_that_are_refused(script: Script, fields: dict[str, Any], code: Code) -> None:
+def test_joins_that_are_refused(script: Script, fields: dict[str, Any], code: ErrorCode) -> None:
     stable(script)
     assert script.join("c", **fields).code is code
     assert script.group.state is State.STABLE
@@ -151,7 +151,7 @@ def test_joins_that_are_refused(script: Script, fields: dict[str, Any], code: Co
 def test_another_type_of_members_is_refused(script: Script) -> None:
     stable(script)
     refused = script.send(Join("r", "", "c", "connect", RANGE, must_know_id=False))
-    assert refused.code is Code.INCONSISTENT_GROUP_PROTOCOL
+    assert refused.code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 def test_the_protocol_that_most_members_like_best_wins(script: Script) -> None:
@@ -172,9 +172,11 @@ def test_a_change_while_the_leader_assigns_begins_anew(script: Script) -> None:
     waiting = script.sync(b)
     assert waiting is None
     script.join("c")
-    assert [one.code for one in script.answers.values() if isinstance(one, Synced)][-1] is Code.REBALANCE_IN_PROGRESS
-    assert script.sync(a, {a: b"late"}).code is Code.REBALANCE_IN_PROGRESS
-    assert script.beat(a, 1) is Code.ILLEGAL_GENERATION
+    assert [one.code for one in script.answers.values() if isinstance(one, Synced)][
+        -1
+    ] is ErrorCode.REBALANCE_IN_PROGRESS
+    assert script.sync(a, {a: b"late"}).code is ErrorCode.REBALANCE_IN_PROGRESS
+    assert script.beat(a, 1) is ErrorCode.ILLEGAL_GENERATION
 
 
 def test_a_member_that_did_not_hear_is_told_again(script: Script) -> None:
@@ -189,12 +191,12 @@ def test_a_member_that_did_not_hear_is_told_again(script: Script) -> None:
 def test_a_member_that_sends_no_heartbeat_is_lost(script: Script) -> None:
     a, b = stable(script)
     script.tick(6_000)
-    assert script.beat(a) is Code.NONE
+    assert script.beat(a) is ErrorCode.NONE
     assert script.group.next_deadline() == 11_000
     script.tick(4_000)
     assert list(script.group.members) == [a]
-    assert script.beat(a) is Code.REBALANCE_IN_PROGRESS
-    assert script.beat(b) is Code.UNKNOWN_MEMBER_ID
+    assert script.beat(a) is ErrorCode.REBALANCE_IN_PROGRESS
+    assert script.beat(b) is ErrorCode.UNKNOWN_MEMBER_ID
     assert [one.member_id for one in script.join("a", a).members] == [a]
 
 
@@ -224,10 +226,10 @@ def test_who_does_not_ask_for_its_assignment_in_time_is_left_behind(script: Scri
 
 def test_members_leave(script: Script) -> None:
     a, b = stable(script)
-    assert script.leave(Leaving("nobody"), Leaving(a)) == (Code.UNKNOWN_MEMBER_ID, Code.NONE)
+    assert script.leave(Leaving("nobody"), Leaving(a)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
     assert script.group.leader == b
     script.group.is_changed = False
-    assert script.leave(Leaving(b)) == (Code.NONE,)
+    assert script.leave(Leaving(b)) == (ErrorCode.NONE,)
     assert (script.group.state, script.group.generation, script.group.is_changed) == (State.EMPTY, 3, True)
     assert script.join("c").generation == 4
 
@@ -253,9 +255,9 @@ def test_a_static_member_comes_back_to_its_assignment(script: Script) -> None:
     assert (back.generation, back.skips_assignment, back.leader) == (2, False, "a-1")
     assert script.group.is_changed, "its new id is to be recorded"
     assert script.sync(back.member_id, instance_id="two").assignment == b"1"
-    assert script.beat(b, instance_id="two") is Code.FENCED_INSTANCE_ID
-    assert script.beat(b) is Code.UNKNOWN_MEMBER_ID
-    assert script.group.commit_code(b, 2, "two") is Code.FENCED_INSTANCE_ID
+    assert script.beat(b, instance_id="two") is ErrorCode.FENCED_INSTANCE_ID
+    assert script.beat(b) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert script.group.commit_code(b, 2, "two") is ErrorCode.FENCED_INSTANCE_ID
 
 
 @pytest.mark.parametrize(("kept", "state"), [([0, 1], State.STABLE), ([0], State.COMPLETING)])
@@ -289,7 +291,7 @@ def test_a_static_member_that_is_away_keeps_its_place(script: Script) -> None:
         script.tick(9_000)
     assert script.group.state is State.COMPLETING
     assert b in script.group.members
-    assert script.leave(Leaving("", "two")) == (Code.NONE,), "an administrator removes it"
+    assert script.leave(Leaving("", "two")) == (ErrorCode.NONE,), "an administrator removes it"
 
 
 def test_a_second_process_with_the_same_instance_id_fences_the_first(script: Script) -> None:
@@ -298,7 +300,7 @@ def test_a_second_process_with_the_same_instance_id_fences_the_first(script: Scr
     assert script.join("a", a, instance_id="one") is None
     assert script.join("a", instance_id="one") is None
     fenced = next(one for one in script.answers.values() if isinstance(one, Joined) and one.code)
-    assert fenced.code is Code.FENCED_INSTANCE_ID
+    assert fenced.code is ErrorCode.FENCED_INSTANCE_ID
 
 
 # What else there is
@@ -321,21 +323,21 @@ def test_a_group_survives_a_restart(script: Script) -> None:
     again = Script(ClassicGroup.load(record, now_ms=1_000))
     assert again.group.record(now_ms=5) == record
     again.tick(9_999)
-    assert again.beat(a) is Code.NONE
+    assert again.beat(a) is ErrorCode.NONE
     assert again.sync(b).assignment == b"1"
 
 
 def test_who_may_commit(script: Script) -> None:
-    assert script.group.commit_code("", -1) is Code.NONE
+    assert script.group.commit_code("", -1) is ErrorCode.NONE
     a, b = stable(script)
-    assert script.group.commit_code("", -1) is Code.UNKNOWN_MEMBER_ID
-    assert script.group.commit_code(a, 2) is Code.NONE
-    assert script.group.commit_code(a, 1) is Code.ILLEGAL_GENERATION
+    assert script.group.commit_code("", -1) is ErrorCode.UNKNOWN_MEMBER_ID
+    assert script.group.commit_code(a, 2) is ErrorCode.NONE
+    assert script.group.commit_code(a, 1) is ErrorCode.ILLEGAL_GENERATION
     script.join("c")
-    assert script.group.commit_code(a, 2) is Code.NONE, "before it joins again"
+    assert script.group.commit_code(a, 2) is ErrorCode.NONE, "before it joins again"
     script.join("a", a)
     script.join("b", b)
-    assert script.group.commit_code(a, 3) is Code.REBALANCE_IN_PROGRESS
+    assert script.group.commit_code(a, 3) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
 @pytest.mark.parametrize("delay_ms", [0, 500])
@@ -366,7 +368,7 @@ def test_every_request_is_answered_once_whatever_comes(seed: int, delay_ms: int)
             script.send(event)
             ids += [one for one in [*script.group.members, *script.group.pending] if one not in ids]
             script.now += chance.choice([0, 1, 50, 400])
-        for answer in script.group.abandon(Code.UNKNOWN_MEMBER_ID):
+        for answer in script.group.abandon(ErrorCode.UNKNOWN_MEMBER_ID):
             assert answer.request not in script.answers
             script.answers[answer.request] = answer
         assert sent.keys() == script.answers.keys()

@@ -11,10 +11,11 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, GroupNotEmptyError, InvalidGroupIdError
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
-from kafkalite.server.classic_events import Answer, Code, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
+from kafkalite.server.classic_events import Answer, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
 from kafkalite.server.classic_groups import ClassicGroups, new_member_id
 from kafkalite.system import clock
 from tests.default.storage.kit import Fault, abandon, reboot
@@ -71,13 +72,13 @@ def member(groups: ClassicGroups, group_id: str = "g") -> str:
     joined = join(groups, group_id=group_id)
     member_id: str = joined.member_id
     synced = ask(groups, Sync(next(numbers), member_id, joined.generation, {member_id: ALL}), group_id)
-    assert (synced.code, synced.assignment) == (Code.NONE, ALL)
+    assert (synced.code, synced.assignment) == (ErrorCode.NONE, ALL)
     return member_id
 
 
 def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: ClassicGroups) -> None:
     member_id = member(served)
-    assert served.commit("g", {T0: Committed(1, "said")}, member_id, 1) == {T0: Code.NONE}
+    assert served.commit("g", {T0: Committed(1, "said")}, member_id, 1) == {T0: ErrorCode.NONE}
     (info,) = store.groups()
     assert (info.group_id, info.type, info.state, info.epoch, info.lag) == ("g", "Classic", "Stable", 1, 2)
     (shown,) = info.members
@@ -91,11 +92,11 @@ def test_who_may_not_commit_is_told_why(served: ClassicGroups) -> None:
     unknown, large = TopicPartition("t", 7), TopicPartition("t", 1)
     offsets = {T0: Committed(1), unknown: Committed(1), large: Committed(1, "x" * 4097)}
     assert list(served.commit("g", offsets, member_id, 1).values()) == [
-        Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION, Code.OFFSET_METADATA_TOO_LARGE,
+        ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OFFSET_METADATA_TOO_LARGE,
     ]  # fmt: skip
-    assert served.commit("g", {T0: Committed(2)}, member_id, 2) == {T0: Code.ILLEGAL_GENERATION}
-    assert served.commit("g", {T0: Committed(2)}) == {T0: Code.UNKNOWN_MEMBER_ID}
-    assert served.commit("other", {T0: Committed(2)}) == {T0: Code.NONE}, "it assigns its partitions itself"
+    assert served.commit("g", {T0: Committed(2)}, member_id, 2) == {T0: ErrorCode.ILLEGAL_GENERATION}
+    assert served.commit("g", {T0: Committed(2)}) == {T0: ErrorCode.UNKNOWN_MEMBER_ID}
+    assert served.commit("other", {T0: Committed(2)}) == {T0: ErrorCode.NONE}, "it assigns its partitions itself"
     with pytest.raises(InvalidGroupIdError):
         served.commit("a\0b", {T0: Committed(2)})
 
@@ -113,10 +114,10 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     assert admin.describe_group(engine_of(store), "g").state == "Empty"
     with store.consumer_group("g", ["t"]) as group:
         assert [record.value for record in group.records(until="end")] == [b"2"], "it goes on behind the clients"
-        assert join(served).code is Code.REBALANCE_IN_PROGRESS
-        assert served.commit("g", {T0: Committed(0)}) == {T0: Code.UNKNOWN_MEMBER_ID}
+        assert join(served).code is ErrorCode.REBALANCE_IN_PROGRESS
+        assert served.commit("g", {T0: Committed(0)}) == {T0: ErrorCode.UNKNOWN_MEMBER_ID}
         assert admin.describe_group(engine_of(store), "g").type == "Consumer"
-    assert join(served).code is Code.NONE
+    assert join(served).code is ErrorCode.NONE
     store.delete_group("g")
 
 
@@ -127,7 +128,7 @@ def test_an_embedded_member_that_was_first_ends_the_clients_group(
     with store.consumer_group("g", ["t"]) as group:
         assert group.poll(timeout=0)
         refused = ask(served, Sync(next(numbers), joined.member_id, 1, {joined.member_id: ALL}))
-        assert refused.code is Code.REBALANCE_IN_PROGRESS
+        assert refused.code is ErrorCode.REBALANCE_IN_PROGRESS
 
 
 def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store, served: ClassicGroups) -> None:
@@ -137,7 +138,7 @@ def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store
     ask(served, Leave(next(numbers), (Leaving(member_id),)))
     with store.share_group("g", ["t"]):
         assert admin.describe_group(engine_of(store), "g").type == "Share"
-    assert join(served).code is Code.INCONSISTENT_GROUP_PROTOCOL
+    assert join(served).code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -155,7 +156,7 @@ def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.Mon
         groups = ClassicGroups(engine_of(store))
         now[0] += 9_000
         assert groups.tick() == []
-        assert ask(groups, Heartbeat(1, members[0], 1)).code is Code.NONE
+        assert ask(groups, Heartbeat(1, members[0], 1)).code is ErrorCode.NONE
         now[0] += 1_000
         assert groups.tick() == []
         assert [len(one.members) for one in store.groups()] == [1, 0]
@@ -170,7 +171,7 @@ def test_without_a_server_the_members_do_not_count(store: kafkalite.Store) -> No
         group.poll(timeout=0)
     with serving(store):
         groups = ClassicGroups(engine_of(store))
-        assert groups.commit("g", {T0: Committed(0)}, member_id, 1) == {T0: Code.UNKNOWN_MEMBER_ID}
+        assert groups.commit("g", {T0: Committed(0)}, member_id, 1) == {T0: ErrorCode.UNKNOWN_MEMBER_ID}
 
 
 def test_a_group_that_cannot_be_recorded_joins_again(store: kafkalite.Store, served: ClassicGroups) -> None:
@@ -183,16 +184,16 @@ def test_a_group_that_cannot_be_recorded_joins_again(store: kafkalite.Store, ser
     with Fault(1, lambda: OSError(5, "the disk is broken")):
         answers += served.step("g", Sync("leader", first.member_id, 2, {first.member_id: ALL}))
     assert {one.request: one.code for one in answers if not isinstance(one, Joined)} == {  # type: ignore[union-attr]
-        "leader": Code.COORDINATOR_NOT_AVAILABLE,
-        "follower": Code.COORDINATOR_NOT_AVAILABLE,
+        "leader": ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        "follower": ErrorCode.COORDINATOR_NOT_AVAILABLE,
     }
-    assert ask(served, Heartbeat(1, first.member_id, 2)).code is Code.UNKNOWN_MEMBER_ID
+    assert ask(served, Heartbeat(1, first.member_id, 2)).code is ErrorCode.UNKNOWN_MEMBER_ID
     assert member(served)
 
 
 def test_groups_without_members_are_not_kept(served: ClassicGroups) -> None:
     for number in range(100):
-        assert ask(served, Heartbeat(1, "nobody", 1), f"g{number}").code is Code.UNKNOWN_MEMBER_ID
+        assert ask(served, Heartbeat(1, "nobody", 1), f"g{number}").code is ErrorCode.UNKNOWN_MEMBER_ID
     member_id = member(served)
     ask(served, Leave(1, (Leaving(member_id),)))
     assert served._groups == {}

@@ -12,11 +12,11 @@ import kafkalite
 from kafkalite import GroupNotEmptyError, StoreBusyError, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.assignors import range_assignor
 from kafkalite.local.groups.group_log import Committed, groups_with_clients
 from kafkalite.server import patterns
-from kafkalite.server.classic_events import Code
 from kafkalite.server.consumer_groups import ConsumerGroups, HeartbeatOutcome
 from kafkalite.server.error_code import RefusalError
 from kafkalite.storage import group_config
@@ -163,15 +163,15 @@ def test_an_answer_that_was_lost_is_repeated(store: kafkalite.Store, groups: Con
 
 def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups)
-    assert refused(lambda: client.beat(member_epoch=7)) == Code.FENCED_MEMBER_EPOCH
-    assert refused(lambda: client.beat(member_id="other")) == Code.UNKNOWN_MEMBER_ID
-    assert refused(lambda: client.beat(member_id="other", member_epoch=-1)) == Code.UNKNOWN_MEMBER_ID
+    assert refused(lambda: client.beat(member_epoch=7)) == ErrorCode.FENCED_MEMBER_EPOCH
+    assert refused(lambda: client.beat(member_id="other")) == ErrorCode.UNKNOWN_MEMBER_ID
+    assert refused(lambda: client.beat(member_id="other", member_epoch=-1)) == ErrorCode.UNKNOWN_MEMBER_ID
     with store.consumer_group("g", ["t"]) as group:
         taken = {"member_id": group.member_id, "member_epoch": 0, "rebalance_timeout_ms": 1}
         assert refused(lambda: client.beat(**taken)) == 42, "an embedded member's id"
     assert refused(lambda: client.beat(member_epoch=-3)) == 42
     assert refused(lambda: Client(groups, "new", rebalance_timeout_ms=-1)) == 42
-    assert refused(lambda: Client(groups, "new", server_assignor="mine")) == Code.UNSUPPORTED_ASSIGNOR
+    assert refused(lambda: Client(groups, "new", server_assignor="mine")) == ErrorCode.UNSUPPORTED_ASSIGNOR
     assert refused(lambda: Client(groups, "new", subscribed_topic_regex="(")) == 128
     assert client.beat().epoch == 1
     assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["one"]
@@ -202,7 +202,7 @@ def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
         return not admin.describe_group(engine_of(store), "g").members
 
     until(is_removed, "its session ends")
-    assert refused(client.beat) == Code.UNKNOWN_MEMBER_ID
+    assert refused(client.beat) == ErrorCode.UNKNOWN_MEMBER_ID
     client.join()
     assert client.partitions == {0, 1}
     groups.close()
@@ -226,7 +226,7 @@ def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, grou
     one.has(*one.partitions)
     other.beat()
     had = one.partitions
-    assert refused(lambda: Client(groups, "new", instance_id="desk-1")) == Code.UNRELEASED_INSTANCE_ID
+    assert refused(lambda: Client(groups, "new", instance_id="desk-1")) == ErrorCode.UNRELEASED_INSTANCE_ID
     assert one.beat(member_epoch=-2) == HeartbeatOutcome("one", -2)
     other.beat()
     assert other.partitions == {0, 1} - had
@@ -240,14 +240,14 @@ def test_a_static_client_may_repeat_its_join_until_it_has_used_its_epoch(groups:
     client.join(instance_id="A")
     assert client.partitions == {0, 1}
     client.has(0, 1)
-    assert refused(lambda: client.join(instance_id="A")) == Code.UNRELEASED_INSTANCE_ID
+    assert refused(lambda: client.join(instance_id="A")) == ErrorCode.UNRELEASED_INSTANCE_ID
 
 
 def test_a_client_keeps_its_instance_id_if_another_one_is_refused(groups: ConsumerGroups) -> None:
     client = Client(groups, instance_id="A")
     Client(groups, "two", instance_id="B")
     epoch = client.epoch
-    assert refused(lambda: client.join(instance_id="B")) == Code.UNRELEASED_INSTANCE_ID
+    assert refused(lambda: client.join(instance_id="B")) == ErrorCode.UNRELEASED_INSTANCE_ID
     assert client.beat(member_epoch=epoch, instance_id="A").member_id == "one"
 
 
@@ -272,15 +272,15 @@ def test_without_a_server_embedded_members_take_over(store: kafkalite.Store, gro
         assert group.assignment == [FIRST, SECOND]
     client.groups = ConsumerGroups(engine_of(store), SESSION_MS)
     client.groups.resume()
-    assert refused(client.beat) == Code.UNKNOWN_MEMBER_ID
+    assert refused(client.beat) == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups)
     client.has(0, 1)
     commits = {FIRST: Committed(2), SECOND: Committed(2)}
-    assert set(groups.commit("g", commits, "one", client.epoch).values()) == {Code.NONE}
-    assert set(groups.commit("g", commits, "one", 9).values()) == {Code.STALE_MEMBER_EPOCH}
+    assert set(groups.commit("g", commits, "one", client.epoch).values()) == {ErrorCode.NONE}
+    assert set(groups.commit("g", commits, "one", 9).values()) == {ErrorCode.STALE_MEMBER_EPOCH}
     with store.consumer_group("g", ["t"]) as group:
         client.beat()
         (kept,) = client.partitions
@@ -288,7 +288,7 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
         assert offsets(group.poll(timeout=60)) == [2]
         group.commit()
         gone, missing = TopicPartition("t", 1 - kept), TopicPartition("t", 9)
-        assert groups.commit("g", {gone: Committed(0)}, "one", client.epoch) == {gone: Code.STALE_MEMBER_EPOCH}
+        assert groups.commit("g", {gone: Committed(0)}, "one", client.epoch) == {gone: ErrorCode.STALE_MEMBER_EPOCH}
         assert groups.commit("g", {missing: Committed(0)}, "one", client.epoch) == {missing: 3}
     assert admin.read_offsets(engine_of(store), "g")[gone].offset == 3
 
@@ -301,7 +301,7 @@ def test_a_member_whose_new_wishes_are_refused_is_still_one_and_can_leave(
     one.has(*one.partitions)
     two.beat()
     assert len(two.partitions) == 1
-    assert refused(lambda: one.join(server_assignor="mine")) == Code.UNSUPPORTED_ASSIGNOR
+    assert refused(lambda: one.join(server_assignor="mine")) == ErrorCode.UNSUPPORTED_ASSIGNOR
     one.beat(member_epoch=-1)
     two.beat()
     assert two.partitions == {0, 1}

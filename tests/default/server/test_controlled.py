@@ -12,7 +12,7 @@ from kafkalite import ConfigError, ControlledServer
 from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.error_names import ERROR_CODES
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.controlled import API_KEYS, ERROR_APIS, TOPIC_APIS
 from kafkalite.system import clock
@@ -21,7 +21,7 @@ from tests.default.server.test_rights import LAST_FOR_CLIENTS, codes, request_of
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
-INJECTED = ERROR_CODES["KAFKA_STORAGE_ERROR"]
+INJECTED = ErrorCode.KAFKA_STORAGE_ERROR
 
 
 @pytest.fixture

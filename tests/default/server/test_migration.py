@@ -11,9 +11,10 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
-from kafkalite.server.classic_events import Code, Heartbeat, Join, Protocol, Sync
+from kafkalite.server.classic_events import Heartbeat, Join, Protocol, Sync
 from kafkalite.server.classic_groups import ClassicGroups, new_member_id
 from kafkalite.server.consumer_groups import ConsumerGroups
 from kafkalite.server.coordinator import Groups
@@ -80,7 +81,7 @@ class Member:
         except RefusalError as error:
             return error.kafka_code
 
-    def commit(self, partition: int, offset: int) -> Code:
+    def commit(self, partition: int, offset: int) -> ErrorCode:
         groups, sender = self._server.groups, (self.member_id, self.generation)
         groups.check_commit("g", *sender, is_old=True)
         offsets = {TopicPartition("t", partition): Committed(offset)}
@@ -120,19 +121,19 @@ def test_an_embedded_member_gets_only_what_a_classic_member_has_released(
     classic = Member(server)
     with store.consumer_group("g", ["t"]) as group:
         assert (group.poll(timeout=2), group.assignment) == ([], [])
-        assert classic.commit(1, 1) is Code.NONE, "the server has not noticed the new member"
-        assert classic.beat() == Code.REBALANCE_IN_PROGRESS
+        assert classic.commit(1, 1) is ErrorCode.NONE, "the server has not noticed the new member"
+        assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
         classic.rejoin()
         assert (classic.partitions, group.poll(timeout=0)) == ({0}, [])
-        assert classic.commit(1, 2) is Code.NONE
+        assert classic.commit(1, 2) is ErrorCode.NONE
         classic.rejoin()
-        assert (classic.beat(), read(group)) == (Code.NONE, [(1, 2)])
-        assert classic.commit(1, 0) is Code.ILLEGAL_GENERATION
-    assert (classic.beat(), store.groups()[0].type) == (Code.REBALANCE_IN_PROGRESS, "Classic")
+        assert (classic.beat(), read(group)) == (ErrorCode.NONE, [(1, 2)])
+        assert classic.commit(1, 0) is ErrorCode.ILLEGAL_GENERATION
+    assert (classic.beat(), store.groups()[0].type) == (ErrorCode.REBALANCE_IN_PROGRESS, "Classic")
     server.restart()
-    assert classic.beat() == Code.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
+    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
     classic.rejoin()
-    assert (classic.beat(), classic.partitions) == (Code.NONE, {0, 1})
+    assert (classic.beat(), classic.partitions) == (ErrorCode.NONE, {0, 1})
 
 
 def test_a_partition_that_is_being_revoked_keeps_its_owner_in_an_upgrade(
@@ -144,7 +145,7 @@ def test_a_partition_that_is_being_revoked_keeps_its_owner_in_an_upgrade(
     with store.consumer_group("g", ["t"]) as group:
         classic.beat()
         assert group.poll(timeout=2) == []
-        assert classic.commit(1, 2) is Code.NONE
+        assert classic.commit(1, 2) is ErrorCode.NONE
         classic.rejoin()
         assert read(group) == [(1, 2)]
 
@@ -158,7 +159,7 @@ def test_a_classic_member_that_has_died_does_not_block_an_embedded_one(
         server.migration.tick()
         server.groups.consumer.tick(may_be_late=False)
         assert len(read(group)) == 6
-        assert (classic.beat(), classic.commit(0, 0)) == (Code.UNKNOWN_MEMBER_ID, Code.UNKNOWN_MEMBER_ID)
+        assert (classic.beat(), classic.commit(0, 0)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID)
 
 
 def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkalite.Store, server: Server) -> None:
@@ -168,7 +169,7 @@ def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkali
             assert group.poll(timeout=0) == []
     with pytest.raises(GroupNotEmptyError):
         store.delete_group("g")
-    assert classic.beat() == Code.REBALANCE_IN_PROGRESS
+    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
     classic.rejoin()
     assert (classic.partitions, store.groups()[0].type) == ({0, 1}, "Classic")
 
@@ -180,9 +181,9 @@ def test_a_classic_member_of_a_consumer_group_outlasts_the_server(store: kafkali
         classic.rejoin()
         (partition,) = classic.partitions
         server.restart()
-        assert (classic.commit(partition, 1), classic.beat()) == (Code.NONE, Code.REBALANCE_IN_PROGRESS)
+        assert (classic.commit(partition, 1), classic.beat()) == (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS)
         classic.rejoin()
-        assert (classic.partitions, classic.beat()) == ({partition}, Code.NONE)
+        assert (classic.partitions, classic.beat()) == ({partition}, ErrorCode.NONE)
 
 
 def test_classic_members_that_were_replaced_without_a_server_block_no_member(store: kafkalite.Store) -> None:
@@ -195,11 +196,11 @@ def test_classic_members_that_were_replaced_without_a_server_block_no_member(sto
         server.restart()
         server.migration.tick()
         with store.consumer_group("g", ["t"]) as group:
-            assert (len(group.assignment), classic.beat()) == (2, Code.UNKNOWN_MEMBER_ID)
+            assert (len(group.assignment), classic.beat()) == (2, ErrorCode.UNKNOWN_MEMBER_ID)
 
 
 def test_an_assignor_with_data_of_its_own_keeps_its_group(store: kafkalite.Store, server: Server) -> None:
     classic = Member(server, user_data=b"\0\0\0\1x")
     with pytest.raises(ConfigError, match="assignor 'sticky' sends them data"), store.consumer_group("g", ["t"]):
         pass
-    assert classic.beat() == Code.NONE
+    assert classic.beat() == ErrorCode.NONE

@@ -51,12 +51,12 @@ from kafkalite.formats.schemas.apis.offset_commit import (
     OffsetCommitRequestTopic,
 )
 from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.replication import leader
 from kafkalite.replication import node as node_module
 from kafkalite.replication.host import Host, ask
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.configs import BROKER
-from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE, NOT_COORDINATOR
 from kafkalite.storage.follower import Follower
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.cluster import free_ports
@@ -127,7 +127,7 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
         assert refused.topics[0].error_code == NOT_CONTROLLER
         assert fetch(follower, "t", 0).error_code == NOT_LEADER_OR_FOLLOWER
         group = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id="g", topics=None)])
-        assert follower.call(OFFSET_FETCH, group).groups[0].error_code == NOT_COORDINATOR
+        assert follower.call(OFFSET_FETCH, group).groups[0].error_code == ErrorCode.NOT_COORDINATOR
         claim(first, "writer")
         commit_offset(first, "g")
         for client, groups, names in ((first, ["g"], ["writer"]), (follower, [], [])):
@@ -135,7 +135,7 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
             listed = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(state_filters=(), producer_id_filters=()))
             assert [one.transactional_id for one in listed.transaction_states] == names
         described = follower.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"]))
-        assert described.groups[0].error_code == NOT_COORDINATOR
+        assert described.groups[0].error_code == ErrorCode.NOT_COORDINATOR
     with kafkalite.connect(tmp_path / "b") as copy:
         until(lambda: [one.value for one in copy.topic("t").read()] == [b"before", b"after"])
         with pytest.raises(NotLeaderError, match=str(hosts.ports["a"])):
@@ -214,7 +214,9 @@ def test_two_lost_hosts_stop_writes_and_not_reads(
     until(lambda: answer() == NOT_ENOUGH_REPLICAS)
     assert hosts.problems().keys() >= {"b", "c"}
     with hosts.client("a") as client:
-        assert claim(client, "writer") == COORDINATOR_NOT_AVAILABLE  # a producer tries again; after others it may end
+        assert (
+            claim(client, "writer") == ErrorCode.COORDINATOR_NOT_AVAILABLE
+        )  # a producer tries again; after others it may end
     with kafkalite.connect(tmp_path / "a") as store:
         assert store.topics() == ["t"]
 

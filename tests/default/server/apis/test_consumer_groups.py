@@ -35,7 +35,7 @@ from kafkalite.formats.schemas.apis.offset_fetch import (
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.server.error_code import COORDINATOR_NOT_AVAILABLE
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from tests.default.server.apis.test_groups import join as join_classic
 from tests.default.server.apis.test_groups import join_request, sync
 from tests.kit.wire_client import WireClient
@@ -93,7 +93,7 @@ def test_a_client_tries_again_while_nothing_can_be_written(client: WireClient, s
     leadership = Mock()
     leadership.check.side_effect = NotEnoughReplicasError("two hosts are gone")
     engine_of(store).committer.leadership = leadership
-    assert join(client).error_code == COORDINATOR_NOT_AVAILABLE
+    assert join(client).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
     engine_of(store).committer.leadership = None
     assert join(client).error_code == 0
 

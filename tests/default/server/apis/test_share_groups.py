@@ -46,9 +46,9 @@ from kafkalite.formats.schemas.apis.share_fetch import (
 )
 from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server import share_groups
-from kafkalite.server.error_code import NOT_COORDINATOR
-from kafkalite.server.leader_epoch import NOT_LEADER_OR_FOLLOWER, NOT_LEADING
+from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.server import Server, serve
 from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
@@ -376,8 +376,8 @@ def test_a_host_that_does_not_lead_sends_clients_away(
 ) -> None:
     monkeypatch.setattr(server._broker, "leader_epoch", NOT_LEADING)
     one = worker()
-    assert one.fetch().responses[0].partitions[0].error_code == NOT_LEADER_OR_FOLLOWER
-    assert one.beat(0, "mails").error_code == NOT_COORDINATOR
+    assert one.fetch().responses[0].partitions[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert one.beat(0, "mails").error_code == ErrorCode.NOT_COORDINATOR
 
 
 def test_records_of_a_closed_session_count_as_delivered(topic: Any, worker: Callable[..., Worker]) -> None:
