@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import Context
+from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.aio.threads import CALLBACKS, COMMITS
@@ -49,6 +50,8 @@ class ConsumerGroup(Generic[K, V]):
 
     Methods that need a membership raise `ClosedError` outside the block, `ConcurrentUseError` on concurrent use, and
     `ForkedError` in a forked child. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
     Attributes:
         group_id: The group id.
@@ -235,49 +238,9 @@ class ConsumerGroup(Generic[K, V]):
 
     # Offsets
 
-    async def commit(
-        self,
-        offsets: Mapping[TopicPartition, int] | None = None,
-        *,
-        metadata: Mapping[TopicPartition, str] | None = None,
-    ) -> None:
-        """Commit offsets and wait for the result (Kafka's `commitSync`).
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            offsets: The next offset to read, by partition. `None` commits all delivered records, including the
-                in-flight one.
-            metadata: Strings to store with `offsets`, by partition.
-
-        Raises:
-            FencedMemberError: This member does not own all the partitions, or lost one after its records were
-                delivered. Nothing was committed.
-            TransactionStateError: An open transaction controls this member's offsets.
-            OffsetOutOfRangeError: An offset predates a repartition.
-            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
-        """
-        await self._used(lambda: self._sync.commit(offsets, metadata=metadata))
-
-    async def committed(self) -> dict[TopicPartition, int | None]:
-        """Look up the group's committed offsets.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The committed offset of each of this member's partitions, or `None` for a partition without one.
-        """
-        return await self._used(self._sync.committed)
-
-    async def position(self) -> dict[TopicPartition, int]:
-        """Look up this member's positions.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The offset of the next record in each assigned partition. An in-flight record still counts as the next one.
-        """
-        return await self._used(self._sync.position)
+    commit = as_step(sync.ConsumerGroup.commit)
+    committed = as_step(sync.ConsumerGroup.committed)
+    position = as_step(sync.ConsumerGroup.position)
 
     @property
     def member_id(self) -> str:
@@ -289,21 +252,7 @@ class ConsumerGroup(Generic[K, V]):
         """The partitions currently assigned to this member, sorted."""
         return self._sync.assignment
 
-    async def seek(self, partition: TopicPartition, offset: int | Literal["earliest", "latest"]) -> None:
-        """Move this member's position in a partition. With auto-commit, the new position is also committed.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            partition: An assigned partition. Its in-flight record, if any, is not confirmed.
-            offset: The next offset to read, "earliest" or "latest".
-
-        Raises:
-            OffsetOutOfRangeError: The offset is outside the partition's range.
-            FencedMemberError: The partition is not assigned to this member.
-            TransactionStateError: An open transaction controls this member's offsets.
-        """
-        await self._used(lambda: self._sync.seek(partition, offset))
+    seek = as_step(sync.ConsumerGroup.seek)
 
     async def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
@@ -333,25 +282,12 @@ class ConsumerGroup(Generic[K, V]):
         wanted = list(partitions)
         await self._used(lambda: self._sync.resume(wanted))
 
-    async def lag(self) -> dict[TopicPartition, int]:
-        """Measure this member's lag.
+    lag = as_step(sync.ConsumerGroup.lag)
+    members = as_step(sync.ConsumerGroup.members)
 
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The number of offsets left to read in each assigned partition.
-        """
-        return await self._used(self._sync.lag)
-
-    async def members(self) -> dict[str, list[TopicPartition]]:
-        """List the members of the group.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The assigned partitions, by member id.
-        """
-        return await self._used(self._sync.members)
+    def _use(self) -> sync.ConsumerGroup[K, V]:
+        self._context.use()
+        return self._sync
 
     async def _used(self, work: Callable[[], T]) -> T:
         self._context.use()

@@ -11,11 +11,12 @@ from datetime import timedelta
 from typing import Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import Context
+from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
-from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.model import Record, ShareRecord
 from kafkalite.system.clock import check_timeout
 
 K = TypeVar("K")
@@ -32,6 +33,8 @@ class ShareGroup(Generic[K, V]):
 
     One task at a time may request records. A canceled request takes no record. `accept`, `release` and `reject` only
     queue an acknowledgement, so they are not awaited. Any task or thread may call them, and `stop`.
+
+    Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
     Attributes:
         group_id: The name of the group (`group.id`).
@@ -221,43 +224,12 @@ class ShareGroup(Generic[K, V]):
         """
         self._use().reject(record)
 
-    async def commit(self) -> None:
-        """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
-
-        Raises:
-            InvalidRecordStateError: Since the last call, acknowledgements arrived after their locks had expired, or
-                may have been lost with a connection. Expect those records again. The others are written.
-            StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
-            StoreFullError: The disk is full. The acknowledgements remain queued.
-        """
-        await self._steps.do(self._use().commit)
+    commit = as_step(sync.ShareGroup.commit)
 
     # Inspecting
 
-    async def lag(self) -> dict[TopicPartition, int]:
-        """Count the unfinished records: those not delivered yet, in flight, or waiting to be delivered again.
-
-        Returns:
-            The count for each partition of the group's topics.
-
-        Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
-        """
-        return await self._steps.do(self._use().lag)
-
-    async def describe(self) -> list[dict[str, object]]:
-        """Return the state of the group's partitions, for debugging.
-
-        Returns:
-            For each partition, a dict with "topic", "partition", "start offset", "end offset", "spans" and "delayed".
-            A span is a range of records between these offsets: "first", "last", "state", "deliveries", and, if it is
-            locked, "owner" and "until" (milliseconds since the store's host booted). "delayed" counts the records that
-            are waiting for a retry, which the spans omit or show as acknowledged.
-
-        Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
-        """
-        return await self._steps.do(self._use().describe)
+    lag = as_step(sync.ShareGroup.lag)
+    describe = as_step(sync.ShareGroup.describe)
 
 
 class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):

@@ -18,6 +18,7 @@ from kafkalite import config as settings_table
 from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.context import Context
+from kafkalite.aio.forwarding import in_thread
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
@@ -33,19 +34,16 @@ from kafkalite.api.subscription import given_group_settings, subscription
 from kafkalite.backend import Commit, Writer
 from kafkalite.config import (
     ConfigMapping,
-    GroupConfigSettings,
     GroupSettings,
     ProducerSettings,
-    StoreSettings,
     TopicSettings,
 )
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import Acl, BrokerInfo, Durability, GroupInfo, Position, Raw, Record, TopicPartition, Until
+from kafkalite.model import Position, Raw, Record, Until
 from kafkalite.storage.maintenance.backup import BackupReport, Progress
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
-from kafkalite.storage.maintenance.stats import PartitionStats, Stats
 from kafkalite.system import lifecycle
 
 if TYPE_CHECKING:
@@ -63,6 +61,8 @@ class Store:
 
     Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
     or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Canceling a task does not stop a call that it has started, unless the method says otherwise.
     """
 
     def __init__(self, store: sync.Store, threads: Threads | None = None) -> None:
@@ -97,6 +97,10 @@ class Store:
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         with noted_on(error, "closing the store"):
             await self.close()
+
+    def _use(self) -> sync.Store:
+        self._context.use()
+        return self._sync
 
     # Topics
 
@@ -231,133 +235,18 @@ class Store:
         )
         return Topic(self, found)
 
-    async def topics(self) -> list[str]:
-        """List the topics.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The sorted topic names, excluding internal topics.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.topics)
-
-    async def delete_topic(self, name: str) -> None:
-        """Delete a topic and all its records.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            name: The topic name.
-
-        Raises:
-            UnknownTopicError: The topic does not exist.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.delete_topic(name))
+    topics = in_thread(sync.Store.topics)
+    delete_topic = in_thread(sync.Store.delete_topic)
 
     # Users
 
-    async def users(self) -> list[str]:
-        """List the users who can authenticate to a server of this store.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The sorted user names.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.users)
-
-    async def add_user(self, name: str, password: str) -> None:
-        """Add a user, or change an existing user's password (KIP-554).
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            name: The user name.
-            password: The password. Only SCRAM credentials derived from it are stored.
-
-        Raises:
-            ConfigError: The name or password is invalid.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.add_user(name, password))
-
-    async def delete_user(self, name: str) -> None:
-        """Delete a user.
-
-        Clients that have already authenticated stay connected until they disconnect or their session expires
-        (`connections_max_reauth_ms`).
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            name: The user name.
-
-        Raises:
-            ConfigError: The user does not exist.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.delete_user(name))
-
-    async def acls(self) -> list[Acl]:
-        """List the ACLs that apply to Kafka clients of this store.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The ACLs, sorted by resource.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.acls)
-
-    async def add_acls(self, *acls: Acl) -> None:
-        """Add ACLs, effective immediately.
-
-        Adding the first ACL to a store enables authorization: from then on, Kafka clients may do only what an ACL
-        allows. Programs that open the store's files directly are not restricted. The change is atomic, except on Apache
-        Kafka.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            *acls: The ACLs to add. Those that already exist are ignored.
-
-        Raises:
-            ConfigError: An ACL is invalid.
-            UnsupportedError: Over `kafka://`, the client library does not support an ACL's operation.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.add_acls(*acls))
-
-    async def delete_acls(self, *acls: Acl) -> None:
-        """Delete ACLs. The change is atomic, except on Apache Kafka.
-
-        Deleting the last ACL leaves authorization enabled, so clients are denied everything. Use `clear_acls` to
-        disable it.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            *acls: The ACLs to delete. Those that do not exist are ignored.
-
-        Raises:
-            ConfigError: An ACL is invalid.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.delete_acls(*acls))
-
-    async def clear_acls(self) -> None:
-        """Delete all ACLs and disable authorization, so that every client has full access.
-
-        Canceling the task does not stop the operation.
-
-        Raises:
-            UnsupportedError: The store is an Apache Kafka cluster.
-        """
-        self._context.use()
-        await self._context.threads.call(self._sync.clear_acls)
+    users = in_thread(sync.Store.users)
+    add_user = in_thread(sync.Store.add_user)
+    delete_user = in_thread(sync.Store.delete_user)
+    acls = in_thread(sync.Store.acls)
+    add_acls = in_thread(sync.Store.add_acls)
+    delete_acls = in_thread(sync.Store.delete_acls)
+    clear_acls = in_thread(sync.Store.clear_acls)
 
     # Reading
 
@@ -480,98 +369,11 @@ class Store:
 
     # Groups
 
-    async def groups(self, *names: str) -> list[GroupInfo]:
-        """Describe consumer groups and share groups. On Apache Kafka, share groups are not included.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Args:
-            *names: The group ids. If omitted, all groups are described, sorted by id.
-
-        Returns:
-            The type, state, members, offsets and lag of each group.
-
-        Raises:
-            GroupNotFoundError: A group does not exist.
-            InvalidGroupIdError: A group id is invalid.
-        """
-        self._context.use()
-        return await self._context.threads.call(lambda: self._sync.groups(*names))
-
-    async def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set the committed offsets of a group that has no members (`alterConsumerGroupOffsets`, KIP-396).
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            group_id: The group id. The group is created if it does not exist.
-            offsets: The next offset to read, by partition. All are set in one commit.
-
-        Raises:
-            GroupNotEmptyError: The group has members.
-            UnknownTopicError: A topic does not exist.
-            UnknownPartitionError: A partition does not exist.
-            OffsetOutOfRangeError: An offset is outside its partition's range.
-            InvalidGroupIdError: The group id is invalid.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.alter_offsets(group_id, offsets))
-
-    async def group_settings(self, group_id: str) -> Mapping[str, Any]:
-        """Return the settings that were set on a group, without those at their defaults.
-
-        Args:
-            group_id: The group id. The group need not exist.
-
-        Returns:
-            The values by name, such as `{"share_auto_offset_reset": "latest"}`.
-
-        Raises:
-            InvalidGroupIdError: The group id is invalid.
-        """
-        self._context.use()
-        return await self._context.threads.call(lambda: self._sync.group_settings(group_id))
-
-    async def alter_group(
-        self,
-        group_id: str,
-        *,
-        config: Mapping[str, str | int | bool | None] | None = None,
-        **settings: Unpack[GroupConfigSettings],
-    ) -> None:
-        """Change the settings that are stored for a group, all or none (`kafka-configs.sh --entity-type groups`).
-
-        As in Kafka, they can be set before the group exists, and they remain when it is deleted.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            group_id: The group id.
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Settings such as `share_auto_offset_reset`. `None` restores the default. See "Group config
-                settings" in the settings reference.
-
-        Raises:
-            ConfigError: No setting was passed, or one is invalid. A server also applies its own minimums and maximums.
-            InvalidGroupIdError: The group id is invalid.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.alter_group(group_id, config=config, **settings))
-
-    async def delete_group(self, group_id: str) -> None:
-        """Delete a group that has no members, along with its offsets.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            group_id: The group id.
-
-        Raises:
-            GroupNotFoundError: The group does not exist.
-            GroupNotEmptyError: The group has members.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.delete_group(group_id))
+    groups = in_thread(sync.Store.groups)
+    alter_offsets = in_thread(sync.Store.alter_offsets)
+    group_settings = in_thread(sync.Store.group_settings)
+    alter_group = in_thread(sync.Store.alter_group)
+    delete_group = in_thread(sync.Store.delete_group)
 
     @overload
     def consumer_group(
@@ -777,30 +579,7 @@ class Store:
 
     # The store as a whole
 
-    async def alter(
-        self,
-        *,
-        durability: Durability | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[StoreSettings],
-    ) -> None:
-        """Change the store's settings for every process that has it open.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            durability: "commit", "interval" or "none" (see `connect`), or `None` to leave it unchanged. A change to
-                "commit" flushes the store before it takes effect.
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Store settings, such as `flush_interval_ms`, `segment_bytes` and `max_commit_bytes`. See "Store
-                settings" in the settings reference.
-
-        Raises:
-            ConfigError: No setting was passed, or one is invalid.
-            UnsupportedError: The store is an Apache Kafka cluster.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.alter(durability=durability, config=config, **settings))
+    alter = in_thread(sync.Store.alter)
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -817,17 +596,7 @@ class Store:
         self._context.use()
         return self._sync.cluster_id
 
-    async def ping(self) -> None:
-        """Check that the store is still at its location, or that the broker responds.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Raises:
-            StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
-            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
-        """
-        self._context.use()
-        await self._context.threads.call(self._sync.ping, pool=CHORES)
+    ping = in_thread(sync.Store.ping, CHORES)
 
     async def copy_permissions(self, source: "Store") -> None:
         """Set the mode, group and owner of this store's files to those of another store.
@@ -842,75 +611,10 @@ class Store:
         self._context.use()
         await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
 
-    async def partition_stats(self, *topics: str) -> list[PartitionStats]:
-        """Return the offsets, sizes and record counts of partitions.
-
-        The first call reads the header of every record batch; later calls read only new ones. Apache Kafka reports only
-        offsets.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Args:
-            *topics: The topic names. If omitted, all topics that the user is authorized to describe.
-
-        Returns:
-            One entry per partition, ordered by topic and partition.
-
-        Raises:
-            UnknownTopicError: A named topic does not exist.
-            StorePermissionError: The user is not authorized to describe a named topic.
-        """
-        self._context.use()
-        return await self._context.threads.call(lambda: self._sync.partition_stats(*topics), pool=CHORES)
-
-    async def flush(self, timeout: float | None = 60.0) -> None:
-        """Wait until everything committed so far is on disk.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            timeout: Seconds to wait for the store. `None` waits forever.
-
-        Raises:
-            StoreBusyError: Another process held a store lock for longer than `timeout`.
-            StoreFailedError: The flush failed. Recent records may not be on disk.
-            UnsupportedError: The store is an Apache Kafka cluster.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.flush(timeout))
-
-    async def stats(self) -> Stats:
-        """Collect statistics about the store.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The store's size and contents, and activity counters that cover all processes. Fields that Apache Kafka does
-            not report are `None`.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.stats, pool=CHORES)
-
-    async def brokers(self) -> list[BrokerInfo]:
-        """List the brokers, including those that are offline, with the number of partitions on each.
-
-        In a replicated store, one host leads all partitions, and every host has a replica of each. The leader reports
-        this, so the call waits while there is none. Without topics, all counts are 0, and do not show which host leads
-        or is in sync.
-
-        On Apache Kafka, the counts cover the topics that the user may describe, including internal ones. A broker that
-        is offline is listed if it has a replica of one of them.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            One entry per broker, sorted by node id. A store that was opened by its path has none.
-
-        Raises:
-            StorePermissionError: The user lacks DESCRIBE on the cluster of a kafkalite server.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.brokers, pool=CHORES)
+    partition_stats = in_thread(sync.Store.partition_stats, CHORES)
+    flush = in_thread(sync.Store.flush)
+    stats = in_thread(sync.Store.stats, CHORES)
+    brokers = in_thread(sync.Store.brokers, CHORES)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
         """Verify the whole journal and compare the index with it. Other processes may keep writing.

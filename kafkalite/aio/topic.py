@@ -6,8 +6,9 @@ Values are serialized during the call, so invalid ones raise immediately. Commit
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from kafkalite.aio.forwarding import as_lookup, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES
@@ -15,10 +16,9 @@ from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.delays import scheduled_records
 from kafkalite.backend import Commit
-from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
+from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.storage.catalog import TopicState
 from kafkalite.system.clock import check_timeout
 
@@ -34,6 +34,8 @@ class Topic(Generic[K, V]):
 
     Methods raise `UnknownTopicError` once the topic is deleted, and `ClosedError` once the store is closed. Over
     `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
     Attributes:
         name: The topic name.
@@ -67,6 +69,10 @@ class Topic(Generic[K, V]):
         """The topic id (KIP-516), in base64. A topic that is deleted and recreated gets a new id."""
         return self._sync.topic_id
 
+    def _use(self) -> sync.Topic[K, V]:
+        self._context.use()
+        return self._sync
+
     def _state(self) -> TopicState:
         self._context.use()
         return self._sync._state if self._context.is_remote else self._sync._now()
@@ -79,47 +85,8 @@ class Topic(Generic[K, V]):
         """
         return dict(self._state().settings)
 
-    async def describe_settings(self) -> list[SettingInfo]:
-        """Describe the topic's settings, with their defaults and valid values (KIP-569).
-
-        To return a setting to its default value, call `alter(config={info.name: info.default})`. On Apache Kafka, the
-        defaults and descriptions are the broker's.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            One entry per setting, sorted by name.
-
-        Raises:
-            StorePermissionError: The user lacks DESCRIBE_CONFIGS on the topic.
-        """
-        self._context.use()
-        return await self._context.look_up(self._sync.describe_settings)
-
-    async def alter(
-        self, *, partitions: int | None = None, config: ConfigMapping | None = None, **settings: Unpack[TopicSettings]
-    ) -> None:
-        """Change the topic's settings or add partitions (KIP-195). Except on Apache Kafka, this is one commit.
-
-        Adding partitions does not move existing records, so new records of a key may go to a different partition than
-        its earlier ones; use `repartition` to keep them together. Groups and readers that follow the topic read new
-        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            partitions: The new total number of partitions, or `None` to leave it unchanged.
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
-                See "Topic settings" in the settings reference.
-
-        Raises:
-            InvalidPartitionsError: `partitions` is not greater than the current count.
-            ConfigError: Nothing was passed, or a setting is invalid.
-            UnsupportedError: `key_index=True` was passed for Apache Kafka.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.alter(partitions=partitions, config=config, **settings))
+    describe_settings = as_lookup(sync.Topic.describe_settings)
+    alter = in_thread(sync.Topic.alter)
 
     async def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
         """Add partitions and move each record to its key's new partition, preserving the order per key.
@@ -282,14 +249,7 @@ class Topic(Generic[K, V]):
                 yield record
             after = rows[-1][0]
 
-    async def scheduled_count(self) -> int:
-        """Count the records that are waiting for their due time. This takes about a second for each million.
-
-        Returns:
-            The number of records that were sent with `delay=` or `deliver_at=`, and are not in the topic yet.
-        """
-        self._context.use()
-        return await self._context.threads.call(self._sync.scheduled_count, CHORES)
+    scheduled_count = in_thread(sync.Topic.scheduled_count, CHORES)
 
     # Reading
 
@@ -433,72 +393,10 @@ class Topic(Generic[K, V]):
         sync._check_tail(n)
         return RecordIterator(self._context, partial(self._sync._tail_reader, n), in_thread=True)
 
-    async def delete_records(self, before: Mapping[int, int]) -> None:
-        """Delete the oldest records of partitions by advancing their log start offsets (KIP-107).
-
-        Once this returns, the records cannot be read, even after a crash, and their offsets are never reused. Disk
-        space is reclaimed later.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            before: The new log start offset, by partition number. Records before it are deleted.
-
-        Raises:
-            UnknownPartitionError: A partition does not exist. Nothing was deleted.
-            OffsetOutOfRangeError: An offset is negative or past the end of its partition. Nothing was deleted.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.delete_records(before))
-
-    async def beginning_offsets(self) -> dict[int, int]:
-        """Look up where each partition starts.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Returns:
-            The log start offset, by partition.
-        """
-        self._context.use()
-        return await self._context.look_up(self._sync.beginning_offsets)
-
-    async def end_offsets(
-        self, *, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
-    ) -> dict[int, int]:
-        """Look up where each partition ends.
-
-        This call changes nothing, so it is safe to cancel.
-
-        Args:
-            isolation_level: "read_committed" returns the last stable offset, which an open transaction of a Kafka
-                client holds back. "read_uncommitted" returns the high watermark.
-
-        Returns:
-            The offset after the last visible record, by partition.
-
-        Raises:
-            ConfigError: `isolation_level` is invalid.
-        """
-        self._context.use()
-        return await self._context.look_up(partial(self._sync.end_offsets, isolation_level=isolation_level))
-
-    async def offsets_for_time(self, time: datetime | timedelta) -> dict[int, int]:
-        """Look up where each partition reaches a point in time, like Kafka's `offsetsForTimes` (KIP-79).
-
-        This call changes nothing, so it is safe to cancel.
-
-        Args:
-            time: An aware `datetime`, or a `timedelta` before now.
-
-        Returns:
-            The offset of the first record with this timestamp or a later one, by partition. If there is no such record
-            before the last stable offset, it is that offset, as in `end_offsets`.
-
-        Raises:
-            ConfigError: `time` is neither an aware `datetime` nor a `timedelta`.
-        """
-        self._context.use()
-        return await self._context.threads.call(partial(self._sync.offsets_for_time, time), pool=CHORES)
+    delete_records = in_thread(sync.Topic.delete_records)
+    beginning_offsets = as_lookup(sync.Topic.beginning_offsets)
+    end_offsets = as_lookup(sync.Topic.end_offsets)
+    offsets_for_time = in_thread(sync.Topic.offsets_for_time, CHORES)
 
 
 def handle_of(topic: Any) -> Any:

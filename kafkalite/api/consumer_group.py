@@ -507,6 +507,9 @@ class ConsumerGroup(Generic[K, V]):
 
         Returns:
             The offset of the next record in each assigned partition. An in-flight record still counts as the next one.
+
+        Raises:
+            KafkaTimeoutError: The rewind after a failed or aborted transaction is still pending. Try again.
         """
         with _Call(self):
             self._rewind(DEFAULT_TIMEOUT)
@@ -536,6 +539,7 @@ class ConsumerGroup(Generic[K, V]):
             OffsetOutOfRangeError: The offset is outside the partition's range.
             FencedMemberError: The partition is not assigned to this member.
             TransactionStateError: An open transaction controls this member's offsets.
+            KafkaTimeoutError: The rewind after a failed or aborted transaction is still pending. Try again.
         """
         with _Call(self):
             member = self._entered()

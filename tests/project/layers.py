@@ -84,11 +84,10 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "api.parquet": "`QueryResult.to_parquet`, imported when used",
         "api.topic": "the return type of `to_arrow`",
         "api.query_result": "the return type of `arrow`",
-        "aio.query_result": "as `api.query_result`",
         "sql": "topics are Arrow datasets",
     },
-    "pandas": {"api.query_result": "the return type of `df`", "aio.query_result": "as `api.query_result`"},
-    "polars": {"api.query_result": "the return type of `pl`", "aio.query_result": "as `api.query_result`"},
+    "pandas": {"api.query_result": "the return type of `df`"},
+    "polars": {"api.query_result": "the return type of `pl`"},
     "obstore": {"backup.bucket": "object storage (extra `backup`)"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
     "typing_extensions": {

@@ -528,7 +528,8 @@ def _async_entry(node: Any, value: Any, counterpart: str | None) -> str:
     if isinstance(value, property):
         signature, value = f"{node.name}: {_unquoted(node.returns)}", value.fget
     else:
-        signature = ("async " if isinstance(node, ast.AsyncFunctionDef) else "") + _signature(node.name, node)
+        is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
+        signature = ("async " if is_async else "") + _signature(node.name, node)
     text = _docstring(value)
     if counterpart:
         summary = text.partition("\n\n")[0]
@@ -559,6 +560,10 @@ def _members(value: type) -> dict[str, list[Any]]:
                 nodes.setdefault(node.name, []).append(node)
             elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
                 nodes.setdefault(node.target.id, []).append(node)
+            elif isinstance(node, ast.Assign):
+                key = ast.unparse(node.targets[0])
+                if inspect.iscoroutinefunction(vars(base).get(key)):  # made by `kafkalite.aio.forwarding`
+                    nodes[key] = [_definition(vars(base)[key])]
     return {key: found for key, found in nodes.items() if not key.startswith("_")}
 
 

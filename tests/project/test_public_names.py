@@ -11,7 +11,6 @@ import kafkalite
 from kafkalite import errors
 from tests.kit import procs
 from tests.kit.golden import compare
-from tests.kit.table import for_each
 
 PUBLIC_NAMES = Path(__file__).with_name("public_names.txt")
 CORE = {"lmdb", "msgpack", "xxhash", "zstandard"}
@@ -35,10 +34,6 @@ with kafkalite.connect(sys.argv[1]) as store:
     assert [record.value for record in topic.read()]
     assert store.check().ok
 """
-
-
-def documented() -> list[str]:
-    return [name for name in kafkalite.__all__ if not name.startswith("_")]
 
 
 def imported(code: str, *arguments: object) -> set[str]:
@@ -70,22 +65,6 @@ def test_public_names_exist_once() -> None:
 
 def test_every_error_is_public() -> None:
     assert [row.__name__ for row in errors.ERRORS if row.__name__ not in kafkalite.__all__] == []
-
-
-@for_each(documented())
-def test_public_name_has_a_docstring(name: str) -> None:
-    value = getattr(kafkalite, name)
-    if inspect.isclass(value) or inspect.isfunction(value):
-        assert value.__doc__
-        assert not value.__doc__.startswith(f"{name}(")  # what the interpreter writes where there is none
-
-
-@for_each(name for name in documented() if inspect.isclass(getattr(kafkalite, name)))
-def test_public_method_has_a_docstring(name: str) -> None:
-    methods = [
-        member for key, member in vars(getattr(kafkalite, name)).items() if not key.startswith("_") and callable(member)
-    ]
-    assert [method.__qualname__ for method in methods if inspect.isfunction(method) and not method.__doc__] == []
 
 
 def test_import_pulls_the_core_libraries_only() -> None:

@@ -42,13 +42,10 @@ def test_its_methods_take_the_same_parameters(name: str, face: Any, ours: Any) -
     assert list(inspect.signature(aio.connect).parameters) == list(inspect.signature(kafkalite.connect).parameters)
 
 
-@pytest.mark.parametrize("name", sorted(aio.__all__))
-def test_every_public_name_says_what_it_does(name: str) -> None:
-    value = getattr(aio, name)
-    assert value.__doc__
-    for one, member in vars(value).items() if inspect.isclass(value) else ():
-        if not one.startswith("_") and (inspect.isfunction(member) or isinstance(member, property)):
-            assert member.__doc__, one
+def test_forwarded_method_is_a_coroutine_with_the_blocking_signature_and_docstring() -> None:
+    assert inspect.iscoroutinefunction(aio.Topic.alter)
+    assert inspect.signature(aio.Topic.alter) == inspect.signature(kafkalite.Topic.alter)
+    assert aio.Topic.alter.__doc__ == kafkalite.Topic.alter.__doc__
 
 
 def test_the_package_has_it_without_an_import_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,9 @@ async def main() -> None:
         assert_type(await store.topic("lists", value=list[Order], validate=False), aio.Topic[bytes, list[Order]])
         assert_type(await store.topic("table", key=str, value=Order | None), aio.Topic[str, Order | None])
         assert_type(await store.topics(), list[str])
+        assert_type(await orders.end_offsets(isolation_level="read_uncommitted"), dict[int, int])
+        await store.delete_topic(orders)  # type: ignore[arg-type]  # error
+        await orders.alter(retenton_ms=5)  # type: ignore[call-arg]  # error
         await store.topic("typo", retenton_ms=5)  # type: ignore[call-overload]  # error
 
         assert_type(await orders.append(Order(1, 2.0), key=b"k"), RecordMetadata)
