@@ -81,14 +81,20 @@ def test_a_check_changes_nothing(tmp_path: Path, open_store: OpenStore) -> None:
     assert store.check().ok
 
 
-def test_a_busy_lock_is_no_stall_while_transactions_commit(watchdog: Watchdog, manual_clock: ManualClock) -> None:
-    engine = watchdog._engine
+def test_a_busy_lock_is_no_stall_while_transactions_commit(
+    tmp_path: Path, open_store: OpenStore, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = engine_of(open_store(tmp_path / "store"))
+    monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
 
     def hold() -> None:
-        until(lambda: watchdog._since is not None)
+        # It starts under the lock. Before that, it would prepare a segment, which schedules a task that needs the lock.
+        watchdog = stack.enter_context(contextlib.closing(Watchdog(engine)))
+        until(lambda: watchdog._progress_at)
         manual_clock.jump(2 * STALL_SECONDS)
-        until(lambda: watchdog.problem)
+        assert watchdog.problem
         engine.index.write(index.write_positions, engine.positions())
         until(lambda: not watchdog.problem)
 
-    engine.locks.write.holding(60, hold)
+    with contextlib.ExitStack() as stack:
+        engine.locks.write.holding(60, hold)
