@@ -1,14 +1,14 @@
 """Starts the regular cleaning of a store, including the expiration of groups, which `storage` knows nothing about."""
 
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.schedule import schedule_of
+from kafkalite.storage.schedule import scheduler_of
 from kafkalite.system import clock
 
 
 def keep_clean(engine: Engine) -> None:
     """Clean regularly while the store is open. Call it again after the store's settings change."""
     if not engine.is_read_only:
-        schedule_of(engine).start(engine, _expire_groups)
+        scheduler_of(engine).start(engine, _expire_groups)
 
 
 def _expire_groups(engine: Engine) -> None:

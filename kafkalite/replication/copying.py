@@ -73,7 +73,7 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     try:
         _unpack(connected, new)
         if path.is_dir():  # otherwise it stays private
-            permissions.correct(new, disk.Access.of(path))
+            permissions.correct(new, disk.access_of(path))
             resolve(new).correct_access(resolve(path).access())
         opening.adopt(resolve(new), epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises

@@ -30,13 +30,14 @@ BUSY_SECONDS: Final = 1.0
 """How long a delivery waits for the store, and how long after a failure it is tried again."""
 MAX_QUEUES_PER_STEP: Final = 16
 
+_timers: Final["weakref.WeakKeyDictionary[Engine, DelayTimer]"] = weakref.WeakKeyDictionary()
+
 
 def timer_of(engine: Engine) -> "DelayTimer":
     """Return the engine's timer. From now on, the engine notifies it."""
-    if engine.delay_timer is None:
-        created = DelayTimer(engine)
-        engine.delay_timer = engine.delay_timer or created  # another thread may have been faster
-    return engine.delay_timer
+    timer = _timers.get(engine) or _timers.setdefault(engine, DelayTimer(engine))
+    engine.hooks.on_delayed_change = timer.on_change
+    return timer
 
 
 class DelayTimer:

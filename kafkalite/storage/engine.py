@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 import lmdb
 
@@ -49,10 +49,6 @@ from kafkalite.system.member_file import MemberFiles
 from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Wakeup
 
-if TYPE_CHECKING:
-    from kafkalite.storage.delay_timer import DelayTimer
-    from kafkalite.storage.schedule import Schedule
-
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
@@ -64,6 +60,20 @@ _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
 
 
+class Hooks:
+    """What an engine calls when something happens that background work depends on. By default they do nothing."""
+
+    def __init__(self) -> None:
+        self.on_reopen: Callable[[], object] = bool
+        """A forked child has opened the store again."""
+        self.on_new_segment: Callable[[], object] = bool
+        """The next segment has been prepared."""
+        self.on_delayed_change: Callable[[], object] = bool
+        """A process has scheduled a record before all others of its topic. It must take no lock."""
+        self.before_close: Callable[[], object] = bool
+        """The last handle is about to close."""
+
+
 class Engine:
     """An open store."""
 
@@ -72,9 +82,7 @@ class Engine:
         self.users = 0
         self.is_open = True
         self._topics: dict[str, TopicState] = {}
-        self.schedule: Schedule | None = None
-        """When this process cleans the store; see `schedule_of`."""
-        self.delay_timer: DelayTimer | None = None
+        self.hooks = Hooks()
         self._attach(opened)
 
     def _attach(self, opened: opening.Opened) -> None:
@@ -94,7 +102,7 @@ class Engine:
         self._needs_reopening = False
         self._armed = opened.page.armed
         self._schedule_changes = opened.page.schedule_changes
-        self._seen_changes = self._schedule_changes[0] if self.delay_timer is None else -1  # a child has no timer yet
+        self._seen_changes = self._schedule_changes[0]
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
         lifecycle.register_lock(self._taking_checkpoint)
@@ -183,8 +191,7 @@ class Engine:
 
     def _on_schedule_change(self) -> None:
         changes = self._schedule_changes[0]
-        if self.delay_timer is not None:
-            self.delay_timer.on_change()
+        self.hooks.on_delayed_change()
         self._seen_changes = changes
 
     def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
@@ -417,8 +424,7 @@ class Engine:
         self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
         self.journal.forget(number)
         write.holding(deadline.timeout(), self.announce_spare, number, size)
-        if self.schedule is not None:
-            self.schedule.on_new_segment(self)
+        self.hooks.on_new_segment()
 
     def _check_room(self, number: int, size: int) -> None:
         """Raise `StoreFullError` before a replica fills its disk: an election and a deletion each need a segment."""
@@ -457,8 +463,8 @@ class Engine:
                         opening.close_unused(opened)
                         raise
                     self._topics.clear()
-                    if self.schedule is not None:
-                        self.schedule.on_reopen(self)
+                    self._seen_changes = -1  # a child has not inherited its parent's timer
+                    self.hooks.on_reopen()
 
     def _refuse_moved(self) -> None:
         """In a forked child, before it opens the store by its path: refuse a path that now refers to another store."""
@@ -649,8 +655,8 @@ class Engine:
     def close(self) -> None:
         """Close one handle. The last one flushes, and closes the engine. Raises what that flush raised."""
         try:
-            if self.users == 1 and self.is_open and self.schedule is not None:
-                self.schedule.before_close(self)
+            if self.users == 1 and self.is_open:
+                self.hooks.before_close()
         finally:
             self._leave()
 

@@ -124,7 +124,7 @@ def _reserve_lock_file(index: Path) -> None:
     when the disk is full.
     """
     path = index.with_name(index.name + "-lock")
-    fd = disk.open_file(path, write=True, create=disk.Access.of(index) if index.exists() else True)
+    fd = disk.open_file(path, write=True, create=disk.access_of(index) if index.exists() else True)
     try:
         with disk.translated(f"cannot write {path}"):
             if disk.file_size(fd) < LOCK_FILE_SIZE:

@@ -79,7 +79,7 @@ def write_leader(run: Path, address: str) -> None:
     """Record the leader's address for the other processes of this host."""
     new = run / f"{LEADER_FILE}-new"
     disk.unlink(new)
-    fd = disk.open_file(new, write=True, create=disk.Access.of(run))
+    fd = disk.open_file(new, write=True, create=disk.access_of(run))
     try:
         data = address.encode()
         disk.write(fd, [data], 0, len(data))

@@ -18,7 +18,7 @@ from kafkalite.config import without_login
 from kafkalite.errors import ConfigError
 from kafkalite.storage.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions
-from kafkalite.system.disk import Access
+from kafkalite.system.access import Access
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
@@ -80,19 +80,21 @@ class Place(NamedTuple):
     def access(self) -> Access:
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:
-            return Access.of(self.file)
-        directory = Access.of(self.path)
+            return disk.access_of(self.file)
+        directory = disk.access_of(self.path)
         try:
-            return permissions.of_directory_store(directory, Access.of(self.file))
+            return permissions.of_directory_store(directory, disk.access_of(self.file))
         except FileNotFoundError:  # a damaged store: its segments had the superblock's access
-            return permissions.of_directory_store(directory, Access.of(min(self.path.iterdir(), default=self.path)))
+            return permissions.of_directory_store(
+                directory, disk.access_of(min(self.path.iterdir(), default=self.path))
+            )
 
     def correct_access(self, access: Access) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
         files = [self.index, self.index_lock, self.checkpoint, self.run, *self.upload_states()]
         if self.is_directory:
             files += self.path.glob("*.segment")
-            own = Access.of(self.file)
+            own = disk.access_of(self.file)
             if (own.mode ^ access.mode) & 0o066 or own[1:] != access[1:]:  # a read-only one stays read-only
                 files.append(self.file)
         for path in files:

@@ -23,6 +23,7 @@ from typing import Final
 from kafkalite.errors import KafkaliteError, StorePermissionError
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.system import disk
+from kafkalite.system.access import Access
 from kafkalite.system.locks import FIRST_BYTE, Lock
 
 TIMEOUT: Final = 60.0
@@ -84,7 +85,7 @@ def _has_intent(place: Place) -> bool:
 
 
 @contextlib.contextmanager
-def _intent(place: Place, *, create: bool | disk.Access) -> Iterator[bool]:
+def _intent(place: Place, *, create: bool | Access) -> Iterator[bool]:
     """Lock the intent file for a block. Without `create`, provide False if it is gone."""
     while create or _has_intent(place):
         try:

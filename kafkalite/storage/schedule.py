@@ -24,21 +24,22 @@ if TYPE_CHECKING:
 POLL_SECONDS: Final = 60.0
 """Maximum time between two checks of whether a cleaning is due. Another process may change the interval."""
 
+_schedulers: Final["weakref.WeakKeyDictionary[Engine, CleanerScheduler]"] = weakref.WeakKeyDictionary()
 
-def schedule_of(engine: Engine) -> "Schedule":
-    """Return the engine's schedule, which does nothing until it is started."""
-    if engine.schedule is None:
-        created = Schedule(engine)
-        engine.schedule = engine.schedule or created  # another thread may have been faster
-    return engine.schedule
+
+def scheduler_of(engine: Engine) -> "CleanerScheduler":
+    """Return the engine's scheduler, which does nothing until it is started."""
+    scheduler = _schedulers.get(engine) or _schedulers.setdefault(engine, CleanerScheduler(engine))
+    engine.hooks.before_close = scheduler.before_close
+    return scheduler
 
 
 def cleaner_of(engine: Engine) -> "Cleaner":
     """Return the engine's cleaner."""
-    return schedule_of(engine).cleaner(engine)
+    return scheduler_of(engine).cleaner(engine)
 
 
-class Schedule:
+class CleanerScheduler:
     """The cleaner of one engine, and its timer."""
 
     def __init__(self, engine: Engine) -> None:
@@ -46,7 +47,7 @@ class Schedule:
         self._guard = Guard(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
         self._expire_groups: Callable[[Engine], object] | None = None
-        """None until the schedule is started."""
+        """None until the scheduler is started."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -64,24 +65,19 @@ class Schedule:
         Each cleaning calls `expire_groups`, because `storage` does not know what a group is.
         """
         self._expire_groups = expire_groups
-        self._start_timer(engine)
+        engine.hooks.on_reopen, engine.hooks.on_new_segment = self._start_timer, self._clean_for_space
+        self._start_timer()
 
-    def on_reopen(self, engine: Engine) -> None:
-        """Handle a forked child reopening the store."""
-        if self._expire_groups is not None:
-            self._start_timer(engine)
-
-    def on_new_segment(self, engine: Engine) -> None:
-        """Handle the journal needing another segment."""
-        if self._expire_groups is not None:
+    def _clean_for_space(self) -> None:
+        if engine := self._engine():
             with contextlib.suppress(ImportError, OSError):  # the append must not fail; the timer reports it
                 self.cleaner(engine).clean_for_space()
 
-    def before_close(self, engine: Engine) -> None:
+    def before_close(self) -> None:
         """Before the last handle closes, finish a deferred cleaning, or run one that the timer has not started yet."""
         if self._cleaner is not None and self._cleaner.has_deferred:
             self._cleaner.catch_up()
-        elif self._first_tail is not None:
+        elif self._first_tail is not None and (engine := self._engine()):
             with contextlib.suppress(KafkaliteError, ImportError, OSError):
                 if engine.positions().tail != self._first_tail and _seconds_until_due(engine) <= 0:
                     self.cleaner(engine).clean_now()
@@ -97,10 +93,11 @@ class Schedule:
         self._first_tail: int | None = None
         """The journal's end when this process opened the store; None once its timer has fired."""
 
-    def _start_timer(self, engine: Engine) -> None:
-        if self._check_at is None:
-            self._first_tail = engine.index.positions().tail
-        self._check_after(_interval(engine))
+    def _start_timer(self) -> None:
+        if engine := self._engine():
+            if self._check_at is None:
+                self._first_tail = engine.index.positions().tail
+            self._check_after(_interval(engine))
 
     def _check_after(self, seconds: float) -> None:
         """Schedule a check, unless an earlier one is scheduled."""

@@ -45,7 +45,7 @@ from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError, St
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.system import disk
-from kafkalite.system.disk import Access
+from kafkalite.system.access import Access
 from kafkalite.system.locks import FIRST_BYTE, Lock
 from kafkalite.system.permissions import of_directory_store
 
@@ -315,9 +315,9 @@ class DirectorySegments:
         return file.fd, 0, file
 
     def _access(self, root: int) -> Access:
-        directory = Access.of(root)
+        directory = disk.access_of(root)
         try:
-            return of_directory_store(directory, Access.of(self._superblock, root))
+            return of_directory_store(directory, disk.access_of(self._superblock, root))
         except FileNotFoundError:
             return directory
 

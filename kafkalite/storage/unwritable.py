@@ -14,8 +14,8 @@ from kafkalite.storage import superblock
 from kafkalite.storage.place import Place
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import disk, permissions
+from kafkalite.system.access import READ, SEARCH, WRITE, Need
 from kafkalite.system.locks import FIRST_BYTE, OPEN
-from kafkalite.system.permissions import READ, SEARCH, WRITE, Need
 from kafkalite.system.shared_page import FILE_NAME
 
 MAX_NAMED_PATHS: Final = 6
@@ -114,7 +114,7 @@ def _missing(place: Place, *, write: bool) -> list[Need]:
         needs += [Need(place.index_lock, mode), Need(place.run, mode | SEARCH), Need(place.run / FILE_NAME, mode)]
     if write or existing[-1] == place.path:
         needs.append(Need(existing[-1], mode | SEARCH))
-    lacking = [need.lacking() for need in needs if disk.exists(need.path)]
+    lacking = [permissions.lacking(need) for need in needs if disk.exists(need.path)]
     return [need for need in lacking if need.mode]
 
 

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from kafkalite.errors import (
     KafkaliteError,
@@ -29,6 +29,7 @@ from kafkalite.errors import (
     StoreLocationError,
     StorePermissionError,
 )
+from kafkalite.system.access import Access
 from kafkalite.system.platform import native
 
 on_step: Callable[[str], None] | None = None
@@ -155,23 +156,10 @@ def release_files(error: BaseException) -> None:
 # Files
 
 
-class Access(NamedTuple):
-    """The permission bits, owner and group of a file."""
-
-    mode: int
-    uid: int
-    gid: int
-
-    @classmethod
-    def of(cls, file: Path | str | int, directory: int | None = None) -> "Access":
-        """Return the access of a file, by path or descriptor."""
-        status = os.stat(file) if directory is None else native.stat_entry(directory, str(file))  # noqa: PTH116
-        return cls(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
-
-    def mode_for(self, *, is_directory: bool) -> int:
-        """Return the equivalent mode for a file or a directory. The owner can always read and write."""
-        mode = self.mode & 0o666 | 0o600
-        return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
+def access_of(file: Path | str | int, directory: int | None = None) -> Access:
+    """Return the access of a file, by path or descriptor."""
+    status = os.stat(file) if directory is None else native.stat_entry(directory, str(file))  # noqa: PTH116
+    return Access(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
 
 grant = native.grant

@@ -146,7 +146,7 @@ class MemberFiles:
         The file is created or extended as needed, and filled with zeros: on a full disk, a hole would kill the process.
         """
         directory = self._open_directory()
-        fd = disk.open_file(Path(name), write=True, create=disk.Access.of(directory.fd), directory=directory.fd)
+        fd = disk.open_file(Path(name), write=True, create=disk.access_of(directory.fd), directory=directory.fd)
         try:
             with disk.translated("cannot write a member's file"):
                 end = -(-size // PAGE) * PAGE

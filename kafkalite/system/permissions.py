@@ -2,34 +2,18 @@
 
 import stat
 from pathlib import Path
-from typing import Final, NamedTuple
 
 from kafkalite.system import disk
-from kafkalite.system.disk import Access
+from kafkalite.system.access import NAMES, Access, Need
 from kafkalite.system.platform import native
-
-READ, WRITE, SEARCH = 4, 2, 1
-"""As in a file's mode, and in access(2)."""
-_NAMES: Final = {READ: "read", WRITE: "write", SEARCH: "search"}
 
 user_name = native.user_name
 how_to_grant = native.how_to_grant
 
 
-class Need(NamedTuple):
-    """Permissions on a file or a directory: a sum of `READ`, `WRITE` and `SEARCH`."""
-
-    path: Path
-    mode: int
-    is_recursive: bool = False
-
-    def lacking(self) -> "Need":
-        """Return those that this user does not have."""
-        return self._replace(mode=sum(bit for bit in _NAMES if self.mode & bit and not disk.may_access(self.path, bit)))
-
-    def __str__(self) -> str:
-        *others, last = (name for bit, name in _NAMES.items() if self.mode & bit)
-        return f"{', '.join(others) + ' and ' if others else ''}{last} permission on {self.path}"
+def lacking(need: Need) -> Need:
+    """Return those of the permissions that this user does not have."""
+    return need._replace(mode=sum(bit for bit in NAMES if need.mode & bit and not disk.may_access(need.path, bit)))
 
 
 def correct(path: Path, access: Access) -> None:
@@ -40,7 +24,7 @@ def correct(path: Path, access: Access) -> None:
 def is_foreign(path: Path, access: Access) -> bool:
     """Return whether a file belongs to another user, and is either not writable or too widely accessible."""
     try:
-        found = Access.of(path)
+        found = disk.access_of(path)
     except FileNotFoundError:
         return False
     if native.user_id() in (0, found.uid):

@@ -69,7 +69,7 @@ class SharedPage:
     def __init__(self, directory: Path | None, contents: bytes | None = None) -> None:
         self._map: disk.Map | bytearray = bytearray(SIZE)
         if directory is not None:
-            fd = disk.open_file(directory / FILE_NAME, write=True, create=disk.Access.of(directory))
+            fd = disk.open_file(directory / FILE_NAME, write=True, create=disk.access_of(directory))
             try:
                 if contents is not None or disk.file_size(fd) < SIZE:
                     disk.write(fd, [contents or EMPTY], 0, SIZE)

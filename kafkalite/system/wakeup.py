@@ -104,7 +104,7 @@ class Sleeper:
         self.receiver: Receiver | None = None
         if directory is not None:
             with contextlib.suppress(OSError, ImportError):  # no room, or the process has dropped its privileges
-                self.receiver = native.listen(directory.fd, self._name, disk.Access.of(directory.fd))
+                self.receiver = native.listen(directory.fd, self._name, disk.access_of(directory.fd))
 
     @property
     def max_sleep(self) -> float:

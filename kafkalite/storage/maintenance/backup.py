@@ -54,6 +54,7 @@ from kafkalite.storage.replacement import locate
 from kafkalite.storage.segment import Header
 from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import disk, permissions
+from kafkalite.system.access import Access
 from kafkalite.system.locks import CleanerLock
 
 CHUNK_BYTES: Final = 16 << 20
@@ -149,7 +150,7 @@ def _refuse_existing(place: Place) -> None:
 
 
 @contextlib.contextmanager
-def staging_for(place: Place, access: disk.Access | None) -> Iterator[Place]:
+def staging_for(place: Place, access: Access | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
     directory = place.path.with_name(place.path.name + UNFINISHED)
     fd = _claim(directory, place)

@@ -14,23 +14,31 @@ of their producer's epoch was.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kafkalite.formats.records import control
 from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONAL
+from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONAL, SealedBatch
 from kafkalite.formats.schemas.internal_records import NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.storage import frame
 from kafkalite.storage.internal import TRANSACTION_LOG
-
-if TYPE_CHECKING:
-    from kafkalite.storage.maintenance.salvage import Rescued
 
 COMPLETE_COMMIT: Final = 4
 COMPLETE_ABORT: Final = 5
 
 Outcomes = Mapping[tuple[int, int], bool]
 """Whether a batch was committed, by its log and base offset, for batches that no marker decides correctly."""
+
+
+class Rescued(NamedTuple):
+    """A batch for the repaired journal, with its log, offset and leader epoch."""
+
+    log_id: int
+    base_offset: int
+    leader_epoch: int
+    batch: SealedBatch
+    flags: int = 0
+    """`frame.RELOCATED` if it is the cleaner's copy."""
 
 
 @dataclass(slots=True)
@@ -68,7 +76,7 @@ class LostOutcomes:
         """By log and producer id."""
         self._found: dict[tuple[int, int], bool] = {}
 
-    def add(self, commit: Sequence["Rescued"]) -> None:
+    def add(self, commit: Sequence[Rescued]) -> None:
         """Process the next commit."""
         for one in commit:
             if one.log_id == TRANSACTION_LOG and one.batch.count and not one.flags & frame.RELOCATED:
@@ -108,7 +116,7 @@ class LostOutcomes:
             self._was_committed[producer_id, producer.number] = is_commit
             producer.has_ended = True
 
-    def _take_batch(self, one: "Rescued") -> None:
+    def _take_batch(self, one: Rescued) -> None:
         producer_id, is_copy = one.batch.producer_id, bool(one.flags & frame.RELOCATED)
         producer = self._producers.setdefault(producer_id, _Producer())
         if producer.has_ended and not is_copy:  # the state of its id is lost
@@ -117,7 +125,7 @@ class LostOutcomes:
         undecided = self._undecided.setdefault((one.log_id, producer_id), [])
         undecided.append(_Undecided(one.base_offset, producer.number, one.batch.producer_epoch, is_copy))
 
-    def _take_marker(self, one: "Rescued") -> None:
+    def _take_marker(self, one: Rescued) -> None:
         """Record where readers would attribute this marker to the wrong batch.
 
         Readers assume that the producer's first marker after a batch is the batch's own.

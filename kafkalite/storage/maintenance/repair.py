@@ -42,12 +42,12 @@ from kafkalite.storage.engine import open_engine
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.maintenance.check import Report, check, check_journal, matches_index, slot_problems
 from kafkalite.storage.maintenance.damaged_files import damaged_slots, read_superblock
+from kafkalite.storage.maintenance.lost_outcomes import Rescued
 from kafkalite.storage.maintenance.salvage import (
     NEW_EPOCH,
     Damage,
     Lost,
     Progress,
-    Rescued,
     Salvage,
     Torn,
     salvage_whole,
@@ -379,7 +379,7 @@ class _Builder:
         self.first = max(salvage.known, default=0) + 1
         disk.make_directory(work.directory)
         if work.is_directory:
-            permissions.correct(work.path, disk.Access.of(salvage.place.path))
+            permissions.correct(work.path, disk.access_of(salvage.place.path))
         fd = disk.open_file(work.file, write=True, create=salvage.place.access())
         try:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)

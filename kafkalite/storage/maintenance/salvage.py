@@ -67,7 +67,7 @@ from kafkalite.storage.maintenance.damaged_files import (
     pieces,
     read_superblock,
 )
-from kafkalite.storage.maintenance.lost_outcomes import LostOutcomes, Outcomes
+from kafkalite.storage.maintenance.lost_outcomes import LostOutcomes, Outcomes, Rescued
 from kafkalite.storage.maintenance.transfer import MAX_OFFSETS, emptied, plain
 from kafkalite.storage.place import Place
 from kafkalite.storage.recovery import End
@@ -124,17 +124,6 @@ class Torn(NamedTuple):
         end = segment.number_of(self.position), segment.byte_of(self.position)
         torn = "is torn" if self.is_certain else "may be torn"
         return f"the commit that ends in segment {end[0]}, byte {end[1]} {torn}: kept {kept}"
-
-
-class Rescued(NamedTuple):
-    """A batch for the repaired journal, with its log, offset and leader epoch."""
-
-    log_id: int
-    base_offset: int
-    leader_epoch: int
-    batch: SealedBatch
-    flags: int = 0
-    """`frame.RELOCATED` if it is the cleaner's copy."""
 
 
 def name_of(log_id: int) -> str:

@@ -13,7 +13,8 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import replacement, segment
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.maintenance import repair
-from kafkalite.storage.maintenance.salvage import Progress, Rescued, Salvage
+from kafkalite.storage.maintenance.lost_outcomes import Rescued
+from kafkalite.storage.maintenance.salvage import Progress, Salvage
 from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.removal import Removed
 from kafkalite.system import disk

@@ -13,6 +13,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.share_groups.state_machine import MAX_SPANS
 from kafkalite.storage import delayed
+from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.internal import DELAYED_LOG
 from kafkalite.storage.maintenance.vacuum import vacuum
 from kafkalite.storage.snapshot import Snapshot
@@ -55,8 +56,7 @@ def test_a_backlog_does_not_hold_up_another_topic(store: Store, manual_clock: Ma
     urgent.append(b"y", delay=2)
     manual_clock.jump(2)
     engine = engine_of(store)
-    assert engine.delay_timer is not None
-    assert engine.delay_timer._step() == 0
+    assert timer_of(engine)._step() == 0
     assert (bulk.end_offsets(), urgent.end_offsets()) == ({0: delayed.ROWS_PER_STEP}, {0: 1})
 
 

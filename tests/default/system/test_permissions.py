@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage import checkpoint
 from kafkalite.storage.maintenance.repair import repair
 from kafkalite.storage.maintenance.vacuum import vacuum
-from kafkalite.system.disk import Access
+from kafkalite.system.access import Access
 from kafkalite.system.permissions import of_directory_store
 from tests.default.storage.kit import flip, frames_of
 from tests.kit.table import for_each
