@@ -63,6 +63,20 @@ def test_private_names_cross_only_between_api_and_aio() -> None:
     assert [name for name, source in SOURCES.items() if "SLF001" in source] == []
 
 
+def test_finalizers_leave_all_work_to_the_background_thread() -> None:
+    """The garbage collector may run a `__del__` inside a commit of the same thread, which holds the store's locks."""
+    calls = {
+        ast.unparse(call.func)
+        for name, source in SOURCES.items()
+        if name != "system/disk.py"  # it closes descriptors
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.FunctionDef) and node.name == "__del__"
+        for call in ast.walk(node)
+        if isinstance(call, ast.Call)
+    }
+    assert calls - {"getattr", "hasattr"} == {"lifecycle.leaked"}
+
+
 def test_the_library_passes_its_tests_without_the_optional_packages(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:

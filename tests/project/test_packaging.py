@@ -11,13 +11,18 @@ import sys
 import tarfile
 import tomllib
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.project.test_docs import blocks
-from tests.project.test_tidy import PACKAGE, ROOT, text_files
 
+ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "kafkalite"
+TEXT = {"", ".cfg", ".ini", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yaml", ".yml"}
+GENERATED = re.compile(r"\.(?!ci$|github$|gitignore$).*|build|dist|site|.*\.egg-info|__pycache__")
+MACHINE_PATH = re.compile(r"(?<![\w.$}<-])/(home|root|Users|work|tmp/venv)/\w")
 EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"])
 INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
 INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.tar\.gz)\[([\w,]+)\]")
@@ -169,3 +174,20 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
 def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path, tmp_path: Path) -> None:
     script = f"import kafkalite\ntry:\n    {statement}\nexcept Exception as error:\n    print(error)"
     assert f"pip install '.[{extra}]'" in run(clean_python, "-c", script, cwd=tmp_path)
+
+
+def text_files(tree: Path) -> Iterator[Path]:
+    """Yield the project's text files."""
+    for path in sorted(tree.iterdir()):
+        if GENERATED.fullmatch(path.name):
+            continue
+        if path.is_dir():
+            yield from text_files(path)
+        elif path.suffix in TEXT:
+            yield path
+
+
+def test_no_file_has_a_path_of_one_machine() -> None:
+    paths = list(text_files(ROOT))
+    assert {ROOT / "README.md", ROOT / ".ci" / "run", Path(__file__)} <= set(paths)
+    assert [path for path in paths if MACHINE_PATH.search(path.read_text(encoding="utf-8"))] == []
