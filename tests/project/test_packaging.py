@@ -21,7 +21,7 @@ from tests.project.test_docs import blocks
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "kafkalite"
 TEXT = {"", ".cfg", ".ini", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yaml", ".yml"}
-GENERATED = re.compile(r"\.(?!ci$|github$|gitignore$).*|build|dist|site|.*\.egg-info|__pycache__")
+NOT_SOURCE = re.compile(r"\.(?!ci$|github$|gitignore$).*|build|dist|site|.*\.egg-info|__pycache__")
 MACHINE_PATH = re.compile(r"(?<![\w.$}<-])/(home|root|Users|work|tmp/venv)/\w")
 EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"])
 INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
@@ -179,7 +179,7 @@ def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path
 def text_files(tree: Path) -> Iterator[Path]:
     """Yield the project's text files."""
     for path in sorted(tree.iterdir()):
-        if GENERATED.fullmatch(path.name):
+        if NOT_SOURCE.fullmatch(path.name):
             continue
         if path.is_dir():
             yield from text_files(path)
