@@ -106,8 +106,7 @@ class GroupOffsets(NamedTuple):
 class Commit(Operation):
     """Appends, preconditions and offsets that are committed together, and then the outcome.
 
-    A writer sets `is_done`, and either `error` or `offsets`, the base offset of each append. If a topic was
-    repartitioned first, it also sets `is_moved` and replaces `appends` with the batches that it stored instead.
+    A writer sets `is_done`, and either `error` or `offsets`, the base offset of each append.
     """
 
     is_local_producer = True
@@ -292,7 +291,7 @@ class Member(Protocol[P]):
     def ready(self, ends: Mapping[P, int] | None) -> P | None:
         """Return the next partition that has records, without waiting."""
 
-    def wait(self, ends: dict[P, int] | None, deadline: Deadline) -> bool:
+    def wait(self, ends: Mapping[P, int] | None, deadline: Deadline) -> bool:
         """Wait for records or a new assignment. At the ends or the deadline, auto-commit and return False instead."""
 
     def wake(self) -> None:
@@ -507,9 +506,6 @@ class Topics(Protocol):
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         """Change settings, and increase the number of partitions."""
-
-    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
-        """Increase the number of partitions, and move each record to its key's new partition."""
 
     def delete(self, name: str) -> None:
         """Delete a topic."""

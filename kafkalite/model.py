@@ -26,10 +26,6 @@ Until = Position | Literal["end"] | None
 Durability = Literal["commit", "interval", "none"]
 """What an acknowledgement guarantees; see `kafkalite.connect`."""
 
-REPARTITION_GAP: Final = 500_000_000
-"""After a repartition, every partition starts at least this many offsets above the end of every old partition."""
-REPEATS: Final = "repartitioned: processed records may follow"
-"""The metadata of a committed offset after a repartition, if the group will receive some records again."""
 INTERNAL_TOPICS: Final = (
     "__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state", "__delayed_records",
 )  # fmt: skip
@@ -222,7 +218,7 @@ class RecordMetadata(NamedTuple):
 
     Attributes:
         topic: The topic name.
-        partition: The partition number, or -1 if a concurrent repartition left it unknown.
+        partition: The partition number.
         offset: The record's offset, or -1 if it is unknown, as with `acks=0` or a delay.
         timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
     """

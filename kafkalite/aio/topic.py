@@ -3,7 +3,7 @@
 Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -87,34 +87,6 @@ class Topic(Generic[K, V]):
 
     describe_settings = as_lookup(sync.Topic.describe_settings)
     alter = in_thread(sync.Topic.alter)
-
-    async def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
-        """Add partitions and move each record to its key's new partition, preserving the order per key.
-
-        Reads and writes continue during the copy. A final commit switches to the new partitions, whose offsets start
-        far above all the old ones. Each consumer group resumes at its first unprocessed record. Readers without a group
-        get `UnknownTopicError`, old offsets raise `OffsetOutOfRangeError`, and Kafka clients that use `assign()` apply
-        their `auto.offset.reset`. An interrupted call changes nothing, and the next call resumes it.
-
-        Stop the Kafka producers of a served store first: they send keys to the old partitions until they refresh their
-        metadata.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            partitions: The new total number of partitions.
-            progress: Called in a worker thread as `progress(copied, total)`, counted in records.
-
-        Raises:
-            InvalidPartitionsError: `partitions` is less than the current count.
-            GroupNotEmptyError: Kafka clients are reading the topic in a group.
-            TopicSettingsError: The topic was altered or truncated during the copy, or another process is repartitioning
-                it.
-            UnsupportedError: The store is an Apache Kafka cluster, a share group reads the topic, or a Kafka client's
-                transaction stays open for 90 seconds.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.repartition(partitions, progress=progress), CHORES)
 
     # Appending
 

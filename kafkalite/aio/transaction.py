@@ -357,7 +357,6 @@ class Transaction:
             StaleMemberEpochError: The member's epoch has changed. The commit can also raise this.
             UnknownTopicError: A topic does not exist.
             UnknownPartitionError: A partition does not exist.
-            OffsetOutOfRangeError: An offset predates a repartition.
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """

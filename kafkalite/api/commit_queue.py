@@ -211,10 +211,7 @@ class CommitQueue:
             self._bytes_settled, batch.queued_size = self._bytes_settled + batch.queued_size, 0
             if error is not None and batch not in self.failed:  # an interrupted batch is settled twice
                 self._keep_failed(batch)
-            if error is None and batch.operation and batch.operation.is_moved:
-                batch.settle_moved(batch.operation)
-            else:
-                batch.settle(offsets, error)
+            batch.settle(offsets, error)
         for batch, _, _ in known:  # last: `flush` returns when they are gone
             self._batches.remove(batch)
         return kept

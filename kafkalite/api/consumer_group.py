@@ -464,7 +464,6 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: This member does not own all the partitions, or lost one after its records were
                 delivered. Nothing was committed.
             TransactionStateError: An open transaction controls this member's offsets.
-            OffsetOutOfRangeError: An offset predates a repartition.
             KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
         with _Call(self):

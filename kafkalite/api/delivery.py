@@ -24,8 +24,6 @@ from kafkalite.system.clock import Deadline, check_timeout
 T = TypeVar("T")
 NO_OFFSET: Final = -1
 NOT_QUEUED: Final = -1
-UNKNOWN_PARTITION: Final = -1
-"""Kafka's value for an unknown partition, used for a record that was in flight during a repartition."""
 
 
 class Pending(Protocol):
@@ -183,14 +181,13 @@ class PendingBatch:
     )  # fmt: skip
 
     def __init__(
-        self, queue: "CallsBack", deliver: "Deliver", topic: TopicState, partition: int, log_id: int, expires: float
+        self, queue: "CallsBack", deliver: "Deliver", topic: TopicState, partition: int, expires: float
     ) -> None:
         self.queue = queue
         self._deliver = deliver
         self.topic = topic
         self.partition = partition
-        self.log_id = log_id
-        """Of the partition when it was chosen: see `TopicState.chosen_log`."""
+        self.log_id = topic.log_ids[partition]
         self.expires = expires
         self.rows: list[Any] = []
         self.columns: RawColumns | None = None
@@ -279,12 +276,6 @@ class PendingBatch:
             calls, self._calls = self._calls, None
         for call in calls or ():
             call()
-
-    def settle_moved(self, operation: Commit) -> None:
-        """Settle a batch that was committed after a repartition. If it was split, its offsets are unknown."""
-        is_whole = len(operation.appends) == 1
-        self.partition = self.topic.log_ids.index(operation.appends[0].log_id) if is_whole else UNKNOWN_PARTITION
-        self.settle(operation.offsets_of(0) if is_whole else ())
 
     def when_done(self, call: Callable[[], None]) -> None:
         with _settling:

@@ -70,7 +70,6 @@ def resolve_range(
     for partition, offset in starts.items():
         first, end = bounds[partition]
         if not first <= offset <= end:
-            topic.refuse_stale(partition, offset)
             raise OffsetOutOfRangeError(
                 f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "
                 f"offsets {first} to {end}: "

@@ -290,9 +290,9 @@ class Producer:
             batch = batches.get(chosen)
             if batch is None:
                 try:
-                    if (log_ids := self._log_ids(target)) is None:
+                    if self._has_grown(target):
                         continue
-                    batch = self._open(target.buffer, batches, chosen, log_ids[chosen])
+                    batch = self._open(target.buffer, batches, chosen)
                 except UnknownTopicError:
                     target = self._refresh_target(topic)
                     batches = target.buffer.scheduled if type(token) is DueToken else target.open
@@ -313,13 +313,13 @@ class Producer:
         return delivery
 
     @lifecycle.call
-    def _log_ids(self, target: _SendTarget) -> Sequence[int] | None:
-        """Return the log ids of a topic, or None if it has grown and the partition must be chosen again."""
-        log_ids = self._backend.topics.recent(target.buffer.topic).log_ids
+    def _has_grown(self, target: _SendTarget) -> bool:
+        """Return whether a topic has new partitions, so that the record's partition must be chosen again."""
+        self._backend.topics.recent(target.buffer.topic)
         if not target.has_grown():
-            return log_ids
+            return False
         self._targets.clear()  # other handles of this topic share its open batches
-        return None
+        return True
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
@@ -356,7 +356,7 @@ class Producer:
         target.max_bytes = target.buffer.topic.max_record_bytes
 
     @lifecycle.call
-    def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int, log_id: int) -> PendingBatch:
+    def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
         """Open a new batch for a partition in `batches`, unless another thread has just done so."""
         self._pace.wait_for_memory()
         with self._queue.lock:
@@ -365,7 +365,7 @@ class Producer:
             if batch is None:
                 self._pace.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
                 expires = clock.monotonic() + self._delivery_timeout
-                batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, log_id, expires)
+                batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, expires)
                 batch.is_done = not self._awaits
                 batch.is_scheduled = batches is buffer.scheduled
                 batches[partition] = batch
@@ -519,7 +519,6 @@ class Producer:
         assert values is not None
         columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
-        log_ids = buffer.topic.log_ids
         expires = clock.monotonic() + self._delivery_timeout
         batches: list[PendingBatch] = []
         with self._queue.lock:
@@ -528,9 +527,8 @@ class Producer:
                 earlier = (buffer.open if due_ms is None else buffer.scheduled).get(number)
                 if earlier is not None:
                     self._seal_locked(buffer, earlier)
-                log_id = buffer.topic.chosen_log(log_ids, number)
                 for run in part.split(self._full_at):
-                    batch = PendingBatch(self._queue, self._deliver, buffer.topic, number, log_id, expires)
+                    batch = PendingBatch(self._queue, self._deliver, buffer.topic, number, expires)
                     batch.seal(run)
                     batch.schedule(due_ms)
                     batch.size = run.size

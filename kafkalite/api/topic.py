@@ -6,7 +6,7 @@ may share it.
 """
 
 import base64
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
@@ -110,9 +110,9 @@ class Topic(Generic[K, V]):
         """Change the topic's settings or add partitions (KIP-195). Except on Apache Kafka, this is one commit.
 
         Adding partitions does not move existing records, so new records of a key may go to a different partition than
-        its earlier ones; use `repartition` to keep them together. Groups and readers that follow the topic read new
-        partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends. In a
-        replicated store, appends to all topics pause while the followers build their index.
+        its earlier ones; `kafkalite.repartition` keeps them together. Groups and readers that follow the topic
+        read new partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends. In
+        a replicated store, appends to all topics pause while the followers build their index.
 
         Args:
             partitions: The new total number of partitions, or `None` to leave it unchanged.
@@ -135,33 +135,6 @@ class Topic(Generic[K, V]):
         if partitions is not None:
             state.missing(partitions)  # raises InvalidPartitionsError
         self._backend.topics.alter(state, wanted, partitions)
-
-    def repartition(self, partitions: int, *, progress: Callable[[int, int], object] | None = None) -> None:
-        """Add partitions and move each record to its key's new partition, preserving the order per key.
-
-        Reads and writes continue during the copy. A final commit switches to the new partitions, whose offsets start
-        far above all the old ones. Each consumer group resumes at its first unprocessed record. Readers without a group
-        get `UnknownTopicError`, old offsets raise `OffsetOutOfRangeError`, and Kafka clients that use `assign()` apply
-        their `auto.offset.reset`. An interrupted call changes nothing, and the next call resumes it.
-
-        Stop the Kafka producers of a served store first: they send keys to the old partitions until they refresh their
-        metadata.
-
-        Args:
-            partitions: The new total number of partitions.
-            progress: Called as `progress(copied, total)`, counted in records.
-
-        Raises:
-            InvalidPartitionsError: `partitions` is less than the current count.
-            GroupNotEmptyError: Kafka clients are reading the topic in a group.
-            TopicSettingsError: The topic was altered or truncated during the copy, or another process is repartitioning
-                it.
-            UnsupportedError: The store is an Apache Kafka cluster, a share group reads the topic, or a Kafka client's
-                transaction stays open for 90 seconds.
-        """
-        self._handle.use_to_write()
-        check_partitions(partitions)
-        self._backend.topics.repartition(self._state, partitions, progress)
 
     # Appending
 
@@ -232,12 +205,11 @@ class Topic(Generic[K, V]):
         state = self._state
         if self._backend.is_remote:
             self._backend.topics.recent(state)
-        log_ids = state.log_ids
         due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
         if timestamp_ms is None:
             timestamp_ms = due_ms
         partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset)
-        log_id = log_ids[partition] if partition < len(log_ids) else state.log_ids[partition]  # see `chosen_log`
+        log_id = state.log_ids[partition]
         commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, (due_ms,) if due_ms else ())),))
         if expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(log_id, (key,), expected_key_offset),)
@@ -248,8 +220,6 @@ class Topic(Generic[K, V]):
         if commit.error is not None:
             raise commit.error
         append = commit.appends[0]
-        if commit.is_moved:
-            partition = self._state.log_ids.index(append.log_id)
         return _new(RecordMetadata, (self.name, partition, NO_OFFSET if append[4] else commit.offsets[0], append[1][7]))
 
     def append_many(
@@ -321,12 +291,11 @@ class Topic(Generic[K, V]):
         state = self._state
         if self._backend.is_remote:
             self._backend.topics.recent(state)
-        log_ids = state.log_ids
         appends = []
         expected, due_ms = expected_end_offset, due_time(delay, deliver_at, self._handle.writer)
         for number, batch in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
             due = () if due_ms is None else (due_ms,) * batch.count
-            appends.append(Append(state.chosen_log(log_ids, number), batch, state, expected, due))
+            appends.append(Append(state.log_ids[number], batch, state, expected, due))
             expected = expected if expected is None or due else expected + batch.count
         commit = Commit(appends)
         if not appends:

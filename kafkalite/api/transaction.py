@@ -25,7 +25,6 @@ from kafkalite.api.batches import decode_records
 from kafkalite.api.delays import due_time
 from kafkalite.api.delivery import (
     ROW,
-    UNKNOWN_PARTITION,
     Delivery,
     DueToken,
     PendingBatch,
@@ -171,8 +170,7 @@ class _Batches:
     def _new(
         self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected: int | None
     ) -> PendingBatch:
-        log_id = encoder.state.chosen_log(log_ids, partition)
-        batch = PendingBatch(self, self._deliver, encoder.state, partition, log_id, 0.0)
+        batch = PendingBatch(self, self._deliver, encoder.state, partition, 0.0)
         self.all.append((batch, encoder, expected))
         self._first_log_ids.setdefault(encoder.state, log_ids)
         self.bytes += MAX_OVERHEAD
@@ -210,9 +208,7 @@ class _Batches:
         for batch, _, _ in self.all:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
-            if commit is not None and commit.is_moved:  # a topic was repartitioned, and the batches were split
-                batch.partition = UNKNOWN_PARTITION
-            if commit is None or commit.is_moved or not batch.count:
+            if commit is None or not batch.count:
                 batch.settle((), error)
             else:
                 index = next(indexes)
@@ -465,7 +461,7 @@ class Transaction:
                 partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
             encoder.check_partition(partition)
             if expected_key_offset is not None:
-                log_id = state.chosen_log(log_ids, partition)
+                log_id = state.log_ids[partition]
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
             batch = self._batches.open(encoder, partition, log_ids, expected_end_offset, due_ms is not None)
             token = next(tokens) if due_ms is None else DueToken(due_ms)
@@ -580,7 +576,7 @@ class Transaction:
                         one._replace(offset=one.offset - self._batches.count(one.log_id, encoder))
                     )
             elif expected_key_offset is not None:
-                log_id = encoder.state.chosen_log(log_ids, parts[0][0])
+                log_id = encoder.state.log_ids[parts[0][0]]
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
             added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and due_ms is None:
@@ -609,7 +605,6 @@ class Transaction:
             StaleMemberEpochError: The member's epoch has changed. The commit can also raise this.
             UnknownTopicError: A topic does not exist.
             UnknownPartitionError: A partition does not exist.
-            OffsetOutOfRangeError: An offset predates a repartition.
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
@@ -621,9 +616,8 @@ class Transaction:
             check_group_id(group.group_id)
             wanted, texts = check_offsets(offsets, metadata)
             topics = {name: self._backend.topics.get(name) for name in {name for name, _ in wanted}}
-            for (name, number), offset in wanted.items():
+            for name, number in wanted:
                 topics[name].log_id(number)  # raises UnknownPartitionError
-                topics[name].refuse_stale(number, offset)
             sent = GroupOffsets(group, wanted, texts, topics)
             self._writer.check_offsets(sent)
             if wanted:

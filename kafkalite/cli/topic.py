@@ -10,7 +10,6 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli import counts, output
-from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.options import (
     complete_topic,
@@ -220,32 +219,6 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
         def one(name: str) -> str:
             get_topic(opened, name).alter(partitions=partitions, config=settings)
             return "altered"
-
-        _each(names, one, as_json=as_json)
-
-
-@topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
-@store_or_url_argument
-@topics_argument
-@click.option(
-    "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
-    help="The new, larger number of partitions.",
-)  # fmt: skip
-@json_option
-def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
-    """Add partitions to topics and preserve the order of each key, unlike `alter --partitions`.
-
-    Copies the records while applications keep reading and writing, and switches to the copy at the end. Records get new
-    offsets, and consumer groups resume where they were. The copy needs as much disk space as the topic. If it is
-    interrupted, nothing has changed, and the same command resumes it. Stop any other Kafka clients of a served store
-    first.
-    """
-    with open_store(store, write=True) as opened:
-
-        def one(name: str) -> str:
-            with advancing(f"repartitioning {name}", "items") as on_progress:
-                get_topic(opened, name).repartition(partitions, progress=on_progress)
-            return output.plural(partitions, "partition")
 
         _each(names, one, as_json=as_json)
 

@@ -9,7 +9,6 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 import kafkalite
-from kafkalite.model import REPARTITION_GAP
 
 
 class TopicTotals(NamedTuple):
@@ -75,8 +74,7 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
         return None if later is None or earlier is None else round(max(0, later - earlier) / seconds, 1)
 
     def offset_rate(later: int, earlier: int) -> float:
-        """Return offsets per second, or 0 for the jump of a repartition."""
-        return round((later - earlier) / seconds, 1) if later - earlier < REPARTITION_GAP else 0.0
+        return round((later - earlier) / seconds, 1)
 
     def describe(name: str, later: TopicTotals, earlier: TopicTotals) -> dict[str, Any]:
         offsets_per_s = offset_rate(later.end_offset, earlier.end_offset)

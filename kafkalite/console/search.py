@@ -25,7 +25,6 @@ from kafkalite.console.display import full_text, render, searchable_text
 from kafkalite.console.listing import Row
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
-from kafkalite.model import REPARTITION_GAP
 
 SEARCH_SECONDS: Final = 1.0
 FAST_ROUND_SECONDS: Final = 0.25
@@ -217,10 +216,10 @@ def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
     ranges, unread = offset_ranges(topic), {}
     for number, offset in cursor.items():
         offsets = ranges.get(number)
-        if offsets is None or not offsets.start - REPARTITION_GAP < offset <= offsets.stop:
+        if offsets is None or offset > offsets.stop:
             raise kafkalite.OffsetOutOfRangeError(
-                f"topic {topic.name!r} has no offset {offset} in partition {number}: it was repartitioned, "
-                "created again or restored. Start the search again"
+                f"topic {topic.name!r} has no offset {offset} in partition {number}: it was created again or "
+                "restored. Start the search again"
             )
         first = max(offset, offsets.start)
         unread[number] = range(first - 1, offsets.start - 1, -1) if backward else range(first, offsets.stop)

@@ -18,7 +18,6 @@ from kafkalite.backend import (
     Fetched,
     Member,
     MemberConfig,
-    Progress,
     Reader,
     ShareConfig,
     ShareMember,
@@ -193,13 +192,6 @@ class LocalTopics:
             build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
         else:
             alter()
-
-    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
-        from kafkalite.local.transactions.transaction_log import abort_abandoned
-        from kafkalite.storage.maintenance.repartition import repartition
-
-        repartition(self._engine, topic, partitions, progress, abort_abandoned)
-        cleaner_of(self._engine).free_space()
 
     def delete(self, name: str) -> None:
         from kafkalite.local.groups.admin import forget_topic

@@ -52,8 +52,6 @@ LATE_CLAIM_SECONDS: Final = 300.0
 """How long a claim of the transactional id that timed out may still arrive, and fence the next session."""
 MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
 """Transient once the mirror has started: a store may come back, and a deleted copy is created again."""
-UNFINISHED: Final = "unfinished-copy.*"
-"""The topics that a repartition or a copy is still writing."""
 
 Target = str | os.PathLike[str]
 Config = Mapping[str, str | int | float | bool]
@@ -99,7 +97,7 @@ class Mirror:
         self._source = source
         self._target = target
         self._configs = source_config, target_config
-        self._patterns = tuple(topics), (*exclude, TOPIC, UNFINISHED)
+        self._patterns = tuple(topics), (*exclude, TOPIC)
         self._progress = progress
         self._stop = threading.Event()
         self._status = Status(0, 0)
@@ -288,11 +286,9 @@ class Session:
                 self._send_progress(transaction, topic, number)
         for (topic, number), deliveries in sent.items():
             offsets = commit.parts[topic, number].offsets
-            ranges = [result[number] for delivery in deliveries if number in (result := delivery.result())]
-            if ranges:  # otherwise the copy was just repartitioned
-                topic.check_copied(number, ranges[0].start)
-                if ranges[-1].stop - ranges[0].start == len(offsets):  # otherwise another producer wrote too
-                    topic.partitions[number].offsets.add(offsets, ranges[0].start)
+            ranges = [delivery.result()[number] for delivery in deliveries]
+            if ranges[-1].stop - ranges[0].start == len(offsets):  # otherwise another producer wrote too
+                topic.partitions[number].offsets.add(offsets, ranges[0].start)
         for topic in altered:
             topic.sync_settings()
         count = sum(len(part.offsets) for part in commit.parts.values())

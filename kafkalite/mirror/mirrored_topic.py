@@ -12,7 +12,6 @@ and raises `OffsetConflictError` if not:
 
     the topic was            detected by
     created again            its id
-    repartitioned            more partitions, which start `REPARTITION_GAP` above the old ends
     restored from a backup   it ends too early, or has another record at the offset that was copied last
 """
 
@@ -33,7 +32,6 @@ from kafkalite import (
 )
 from kafkalite.mirror.destination import Destination, is_cluster
 from kafkalite.mirror.progress import Progress, RawTopic, checksum
-from kafkalite.model import REPARTITION_GAP
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -93,8 +91,8 @@ class MirroredTopic:
             and self.target.end_offsets(isolation_level="read_uncommitted") != self.target.beginning_offsets()
         ):
             raise TopicSettingsError(
-                f"topic {self.name!r} of the target has records that no mirror copied there: exclude the topic, "
-                "mirror into another target, or delete the topic there"
+                f"topic {self.name!r} of the target has records that no mirror copied there, or was repartitioned: "
+                "exclude the topic, mirror into another target, or delete the topic there"
             )
         for number, progress in enumerate(self.partitions):
             if progress.source_id != self._source_id:
@@ -103,7 +101,7 @@ class MirroredTopic:
                     "mirror it into another target"
                 )
             if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
-                raise self._conflict(number, "it was deleted and created again")
+                raise self._conflict(number, "it was repartitioned, or deleted and created again")
             progress.topic_ids = self._topic_ids
         self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
         lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
@@ -129,9 +127,6 @@ class MirroredTopic:
                 end = min(end, max(log_starts[number], stable_ends.get(number, -1)))
             if progress.next_offset > end or number not in log_starts:
                 raise self._conflict(number, RESTORED, end)
-            is_far = log_starts[number] >= progress.next_offset + REPARTITION_GAP
-            if is_far and self.source.partition_count > len(self.partitions):
-                raise self._conflict(number, "it was repartitioned in the source", end)
         return log_starts
 
     def _check_last_records(self, lasts: Mapping[int, int]) -> None:
@@ -158,13 +153,6 @@ class MirroredTopic:
         if not is_same:
             raise self._conflict(partition, RESTORED)
 
-    def check_copied(self, partition: int, offset: int) -> None:
-        """Raise `OffsetConflictError` if this offset of the copy shows that it was repartitioned."""
-        run = self.partitions[partition].offsets.runs[-1]
-        is_far = offset >= run.target + run.records + REPARTITION_GAP
-        if is_far and self.target.partition_count > len(self.partitions):
-            raise self._conflict(partition, "it was repartitioned in the target")
-
     # Settings
 
     def sync_settings(self) -> None:
@@ -172,8 +160,6 @@ class MirroredTopic:
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         count, log_starts = len(high_watermarks), self._check_bounds(high_watermarks)
         starts = self.target.beginning_offsets()
-        for number in range(min(len(self.partitions), len(starts))):
-            self.check_copied(number, starts[number])
         self.destination.refresh()
         if len(starts) < count:
             if self.destination.settings.get("key_index"):  # it forbids new partitions; it is enabled again below
@@ -218,11 +204,6 @@ class MirroredTopic:
                 yield from self._read(starts, {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
                 continue  # removed while they were read, unless the next check raises
-            except UnknownTopicError:
-                self._check_bounds(
-                    self.source.end_offsets(isolation_level="read_uncommitted")
-                )  # raises if it was repartitioned
-                raise
             self._seen = {number: ends[number] for number in range(len(self.partitions))}
             return
 

@@ -53,7 +53,7 @@ from kafkalite.remote import extensions
 from kafkalite.remote.batches import MAX_OFFSET, batches_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Link, Retries
 from kafkalite.remote.member import KafkaMember
-from kafkalite.storage.commit import Append, moved, new_producer_id
+from kafkalite.storage.commit import new_producer_id
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
@@ -230,8 +230,9 @@ class CommitWriter:
             for error in errors:
                 if isinstance(error, NotLeaderError):
                     raise error
-        self._reroute([(commit, error) for (commit, _), error in zip(chosen, errors, strict=True)])
-        return next((error for error in errors if error is not None and not _needs_no_backoff(error)), None)
+        self._refresh_topics([(commit, error) for (commit, _), error in zip(chosen, errors, strict=True)])
+        # A commit that was too large is split, and sent again without a backoff.
+        return next((one for one in errors if one is not None and not isinstance(one, RecordTooLargeError)), None)
 
     def _fitting(
         self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: LeaderInfo
@@ -261,8 +262,6 @@ class CommitWriter:
         flight = self._flights.get(commit)
         if flight is not None:
             return flight
-        if any(map(_must_move, commit.appends)):
-            commit.appends, commit.is_moved = [part for one in commit.appends for part in moved(one)], True
         groups = [_group(one) for one in commit.group_offsets]
         if commit.member_offsets is not None and commit.member_offsets.offsets:
             groups.append(_member_group(commit.member_offsets))
@@ -315,26 +314,22 @@ class CommitWriter:
             self._refitted.add(commit)
             self._release(commit, flight)
             return error
-        if _is_stale(error) and not flight.data.attempt:
-            self._release(commit, flight)
-            return error
         self._fail(commit, flight, error)
         return None
 
-    def _reroute(self, outcomes: Sequence[tuple[Commit, KafkaliteError | None]]) -> None:
-        """Refresh topics whose layout may have changed. A stale commit stays pending only if it can be rerouted."""
+    def _refresh_topics(self, outcomes: Sequence[tuple[Commit, KafkaliteError | None]]) -> None:
+        """Refresh the topics whose partitions or limits may have changed."""
         suspects = [
             commit
             for commit, error in outcomes
-            if _needs_no_backoff(error) or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
+            if isinstance(error, RecordTooLargeError)
+            or isinstance(commit.error, UnknownPartitionError)
+            or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
         ]
         topics = {one.topic for commit in suspects for one in commit.appends if one.topic is not None}
         for topic in topics | {one.topic for commit in suspects for one in commit.expectations}:
             with contextlib.suppress(KafkaliteError):
                 extensions.refresh(self._connection, topic)
-        for commit, error in outcomes:
-            if _is_stale(error) and not any(map(_must_move, commit.appends)):
-                commit.error, commit.is_done = error, True
 
     def _fail(self, commit: Commit, flight: _Flight, error: KafkaliteError) -> None:
         commit.error, commit.is_done = self._give_up([flight], error) if flight.data.attempt else error, True
@@ -374,19 +369,6 @@ def _refuse_deposed(link: Link, leader_epochs: Iterable[int]) -> None:
     """Raise `NotLeaderError` if an earlier attempt went to a later leader than this one."""
     if any(epoch > link.leader.epoch for epoch in leader_epochs):
         raise NotLeaderError(f"the broker at {link.address} has been deposed")
-
-
-def _is_stale(error: KafkaliteError | None) -> bool:
-    return isinstance(error, UnknownPartitionError)
-
-
-def _needs_no_backoff(error: KafkaliteError | None) -> bool:
-    """Return whether a commit can be sent again as soon as its topics are refreshed."""
-    return isinstance(error, UnknownPartitionError | RecordTooLargeError)
-
-
-def _must_move(append: Append) -> bool:
-    return append.topic is not None and not append.topic.has_log(append.log_id) and not append.due_ms
 
 
 def _group(sent: GroupOffsets) -> CommitGroup:

@@ -1,7 +1,6 @@
 """The extension APIs Lookup, Stats and Admin as functions. They raise the same errors as a local store.
 
-A `TopicState` from here has the server's log ids, not partition numbers. A commit names its batches' logs, which is
-how the server notices keys that were routed before a repartition.
+A `TopicState` from here has the server's log ids, not partition numbers. A commit names its batches' logs.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +17,6 @@ from kafkalite.formats.schemas.apis.admin import (
     AdminRequest,
     AdminResponse,
     GroupDescription,
-    Layout,
     PartitionName,
     PartitionOffset,
     Setting,
@@ -138,11 +136,6 @@ def alter_topic(connection: Connection, topic: TopicState, settings: Mapping[str
     )  # fmt: skip
 
 
-def repartition(connection: Connection, topic: TopicState, partitions: int) -> None:
-    """Repartition a topic on the server. After an `OutcomeUnknownError`, another call resumes it."""
-    _update(connection, Action.REPARTITION, topic, partitions=partitions, is_slow=True)
-
-
 def scheduled(connection: Connection, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
     """Return the next rows of a topic's scheduled records."""
     response = _call(connection, Action.LIST_SCHEDULED, name=topic.name, topic_id=topic.topic_id, after=after)
@@ -161,10 +154,6 @@ def _update(connection: Connection, action: Action, topic: TopicState, **argumen
 
 def _topic_value(response: AdminResponse) -> dict[str, Any]:
     """Return a topic as its record in the catalog."""
-
-    def extents(layout: Layout) -> list[list[int]]:
-        return [[one.first, one.count] for one in layout.extents]
-
     found = response.topic
     if found is None:
         raise UnsupportedError("the server's response has no topic: check that its version matches this client's")
@@ -172,9 +161,7 @@ def _topic_value(response: AdminResponse) -> dict[str, Any]:
         "id": found.topic_id,
         "created_ms": found.created_ms,
         "unchosen": found.is_unchosen,
-        "logs": extents(found.layout),
-        "former": [extents(one) for one in found.former],
-        "base": list(found.base),
+        "logs": [[one.first, one.count] for one in found.layout.extents],
         "settings": _parsed("topic", response),
     }
 

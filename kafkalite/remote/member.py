@@ -351,7 +351,7 @@ class KafkaMember:
             for number, (_, end) in self._catalog.stable_bounds(topic, range(topic.partition_count)).items()
         }
 
-    def wait(self, ends: dict[PartitionKey, int] | None, deadline: Deadline) -> bool:
+    def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
         if ends is not None and self._is_at(ends):
             self._has_tried = False
             self.commit_confirmed()
@@ -497,8 +497,6 @@ class KafkaMember:
         if self._writer is None or not is_explicit or not offsets:
             self._commit(offsets, metadata)
             return
-        for key, offset in offsets.items():
-            self._catalog.current(self.owned[key][0]).refuse_stale(key[1], offset)
         self._write(self._writer, MemberOffsets(self, offsets, metadata), CALL_SECONDS)
 
     def _write(self, writer: Writer, offsets: MemberOffsets, timeout: float) -> None:

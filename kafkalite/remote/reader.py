@@ -25,7 +25,6 @@ from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
     OffsetOutOfRangeError,
-    UnknownTopicError,
 )
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
@@ -125,7 +124,6 @@ class KafkaReader:
         self._follow = follow
         self._wait = wait
         self._sources = {source.topic.name: source for source in sources}
-        self._first_log_ids = {source.topic.name: source.topic.log_ids[0] for source in sources}
         self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
             (source.topic.name, one.partition): (one.start, one.end)
             for source in sources
@@ -234,16 +232,7 @@ class KafkaReader:
             self._failure = corrupt
             raise
         for error in filter(None, errors):  # last, so that no record is lost
-            if isinstance(error, OffsetOutOfRangeError) and self._cluster.is_kafkalite:
-                self._refuse_repartitioned()
             raise error
-
-    def _refuse_repartitioned(self) -> None:
-        for name, source in self._sources.items():
-            if self._topics.current(source.topic).log_ids[0] != self._first_log_ids[name]:
-                raise UnknownTopicError(
-                    f"topic {name!r} was repartitioned during the read, and its offsets changed: read it again"
-                )
 
     def _starts(self) -> list[TopicPartition]:
         """Return a new consumer's starting offsets: each partition's last message, unless retention removed it."""

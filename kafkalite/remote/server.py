@@ -4,7 +4,6 @@ import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.backend import Progress
 from kafkalite.config import describe_topic
 from kafkalite.errors import StorePermissionError, UnsupportedError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
@@ -71,16 +70,6 @@ class ServerTopics:
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         extensions.alter_topic(self._connection, topic, settings, partitions)
-
-    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
-        """The server reports nothing while it copies, so `progress` is called at the start and at the end."""
-        bounds = self.bounds(topic, range(self.current(topic).partition_count)) if progress else {}
-        total = sum(end - start for start, end in bounds.values())
-        if progress is not None:
-            progress(0, total)
-        extensions.repartition(self._connection, topic, partitions)
-        if progress is not None:
-            progress(total, total)
 
     def delete(self, name: str) -> None:
         self._kafka.delete(name)

@@ -19,7 +19,6 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
-from kafkalite.backend import Progress
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -116,9 +115,6 @@ class KafkaTopics:
     def validate(self, settings: Mapping[str, Any]) -> None:
         if settings.get("key_index"):
             raise unsupported("key_index=", "use topic.items(), or keep the topic in a kafkalite store or server")
-
-    def repartition(self, topic: TopicState, partitions: int, progress: Progress | None) -> None:
-        raise unsupported("repartition()", "create a topic with more partitions, and copy the records into it")
 
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another program has just created.

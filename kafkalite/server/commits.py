@@ -25,7 +25,6 @@ from kafkalite.errors import (
     StaleMemberEpochError,
     StoreBusyError,
     StoreFullError,
-    UnknownPartitionError,
 )
 from kafkalite.formats.records.envelope import with_producer
 from kafkalite.formats.schemas.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
@@ -41,7 +40,7 @@ from kafkalite.storage import delayed, internal
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation, OwnWrite, new_producer_id
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
+from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.key_index import Expectation
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -179,14 +178,9 @@ class PendingCommit:
             return True
         for topic in {one.topic for one in self.targets}:
             snapshot.refresh(topic)
-        # The cleaner removes the receipts of logs that a repartition has replaced.
-        is_replaced = DELAYED_LOG not in log_ids and not any(one.topic.has_log(one.log_id) for one in self.targets)
-        if ends or (self.targets and is_replaced):
-            if ends or self.data.attempt:
-                self._is_absent = False
-                raise UnknownPartitionError("a topic was repartitioned after this commit was first sent")
-        else:
-            self._is_absent = True
+        self._is_absent = not ends
+        if ends:
+            raise SequenceError("a part of this commit's receipt has expired: read its topics to learn the outcome")
         return False
 
 

@@ -51,7 +51,6 @@ from kafkalite.server.limits import descriptors
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.server.patterns import matching
 from kafkalite.storage import group_config
-from kafkalite.storage.catalog import UNFINISHED
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -134,9 +133,9 @@ class ClientMember:
         return all((one.topic_id, number) in owned for one in listed for number in one.partitions)
 
     def retain(self, partitions: Mapping[bytes, Sequence[int]], begins: Partitions = NONE) -> None:
-        """Release all partitions except these and `begins`. If a topic was repartitioned, its new logs count."""
+        """Release all partitions except these and `begins`."""
         owned = self.membership.owned
-        logs = {(topic.topic_id, number): log_id for log_id, (topic, number) in sorted(owned.items())}
+        logs = {(topic.topic_id, number): log_id for log_id, (topic, number) in owned.items()}
         kept = {logs.get((topic_id, number)) for topic_id, numbers in partitions.items() for number in numbers}
         self.membership.release(frozenset(owned) - kept - begins)
 
@@ -447,7 +446,7 @@ class ConsumerGroups:
         if regex:
             epoch = self._engine.positions().catalog if access is None else access.epoch
             if (epoch, regex) != (client.matched_epoch, client.subscription.get("subscribed_topic_regex")):
-                known = [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
+                known = self._engine.topic_names()
                 subscription["matching"] = matching(regex, known if access is None else filter(access.allows, known))
         else:
             subscription.pop("matching", None)

@@ -11,7 +11,6 @@ from kafkalite.errors import (
     FencedMemberError,
     GroupNotEmptyError,
     KafkaliteError,
-    OffsetOutOfRangeError,
     ProducerFencedError,
     StaleMemberEpochError,
     TransactionStateError,
@@ -49,7 +48,7 @@ def commit(
 
     def decide(snapshot: Snapshot) -> list[Append]:
         check(snapshot)
-        records = offset_records(snapshot, group_id, accepted)  # also refuses stale offsets of a transaction
+        records = offset_records(snapshot, group_id, accepted)
         return [Append(OFFSETS_LOG, internal.batch_of(records))] if write is None else write(snapshot, accepted)
 
     try:
@@ -57,8 +56,6 @@ def commit(
             engine.decide(decide, waits=write is not None)
     except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
         raise
-    except OffsetOutOfRangeError:  # repartitioned just now
-        codes |= dict.fromkeys(accepted, ErrorCode.OFFSET_OUT_OF_RANGE)
     except StaleMemberEpochError:
         codes |= dict.fromkeys(accepted, ErrorCode.STALE_MEMBER_EPOCH)
     except (GroupNotEmptyError, FencedMemberError):
@@ -70,11 +67,7 @@ def commit(
 
 def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> ErrorCode:
     try:
-        topic = engine.topic(topic_partition.topic)
-        topic.log_id(topic_partition.partition)
-        topic.refuse_stale(topic_partition.partition, committed.offset)
-    except OffsetOutOfRangeError:
-        return ErrorCode.OFFSET_OUT_OF_RANGE
+        engine.topic(topic_partition.topic).log_id(topic_partition.partition)
     except LookupError:
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     return ErrorCode.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else ErrorCode.NONE

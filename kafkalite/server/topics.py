@@ -1,7 +1,4 @@
-"""Topics by name or by id. Newer versions of Produce, Fetch and others name a topic by its id (KIP-516).
-
-Unfinished copies are hidden from clients, because an ACL that forbids a topic does not cover a copy of its records.
-"""
+"""Topics by name or by id. Newer versions of Produce, Fetch and others name a topic by its id (KIP-516)."""
 
 import contextlib
 import threading
@@ -21,7 +18,7 @@ from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.storage.catalog import UNFINISHED, TopicState, check_name, check_partitions
+from kafkalite.storage.catalog import TopicState, check_name, check_partitions
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""
@@ -98,12 +95,9 @@ class ServedTopics:
     def find(self, name: str | None, topic_id: bytes = NO_UUID) -> TopicState:
         """Return a topic by id if there is one, or else by name. Raises `UnknownTopicError`, `UnknownTopicIdError`."""
         if topic_id == NO_UUID:
-            problem = "is an unfinished copy, which is not served: use the topic itself"
-            if not (name or "").startswith(UNFINISHED):
-                with contextlib.suppress(UnknownTopicError):  # its message has the store's path
-                    return self._engine.topic(name or "")
-                problem = "does not exist: create it, or check the name"
-            raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} {problem}")
+            with contextlib.suppress(UnknownTopicError):  # its message has the store's path
+                return self._engine.topic(name or "")
+            raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} does not exist: create it, or check the name")
         known = self._names.get(topic_id)
         if known is None:
             known = self._look_up(topic_id)
@@ -120,8 +114,7 @@ class ServedTopics:
         """Find a topic's name by its id. Reads all topics again if any has changed since the last time."""
         epoch = self._engine.positions().catalog
         if epoch != self._epoch:
-            names = self._engine.read(lambda snapshot: snapshot.topic_names())
-            self._names = {known: name for known, name in names.items() if not name.startswith(UNFINISHED)}
+            self._names = self._engine.read(lambda snapshot: snapshot.topic_names())
             self._epoch = epoch
         name = self._names.get(topic_id)
         if name is None:
@@ -143,12 +136,12 @@ class ServedTopics:
 
     def names(self) -> list[str]:
         """Return the names of all topics, sorted."""
-        return [name for name in self._engine.topic_names() if not name.startswith(UNFINISHED)]
+        return self._engine.topic_names()
 
     def partition_count(self) -> int:
         """Return the number of partitions of all topics."""
         counts = self._engine.read(lambda snapshot: snapshot.partition_counts())
-        return sum(count for name, count in counts.items() if not name.startswith(UNFINISHED))
+        return sum(counts.values())
 
     def all(self) -> list[TopicState]:
         """Return all topics, sorted by name."""

@@ -94,11 +94,10 @@ class Definition(msgspec.Struct, frozen=True):
 
 
 class TargetVersion(NamedTuple):
-    """What decides where a key of the target is. A repartition moves the keys, and the start offset far up."""
+    """What decides where a key of the target is."""
 
     topic_id: str
     partitions: int
-    start_offset: int
 
 
 class Checkpoint(msgspec.Struct):

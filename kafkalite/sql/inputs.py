@@ -10,7 +10,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from kafkalite import OffsetOutOfRangeError, QueryError, UnknownTopicError
+from kafkalite import OffsetOutOfRangeError, QueryError
 from kafkalite.formats.tables.chunk import Chunk, latest
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import offset_ranges
@@ -154,8 +154,8 @@ class JoinedTable:
                     self.warnings += [f"{record_name(topic.name, rows, at)}: {why}" for at, why in invalid.items()][:1]
                     self.input.register(decoded.append_column("#key", pa.array(rows.columns.keys, pa.binary())))
                     self._database.execute(f"INSERT INTO {table} {changed}")
-        except (OffsetOutOfRangeError, UnknownTopicError):  # retention or a repartition
-            starts = topic.raw.beginning_offsets()  # raises if the topic was deleted
+        except OffsetOutOfRangeError:  # retention
+            starts = topic.raw.beginning_offsets()
             if all(stream.positions.get(partition, -1) >= start for partition, start in starts.items()):
                 raise
             return False

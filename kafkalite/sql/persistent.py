@@ -30,7 +30,6 @@ from kafkalite import (
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
-from kafkalite.model import REPARTITION_GAP, REPEATS
 from kafkalite.sql import catalog
 from kafkalite.sql.aggregation import NULL_TYPE
 from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition, TargetVersion
@@ -177,14 +176,8 @@ class Run:
         self._process(pipeline.steps(waits=False))
 
     def _positions(self, checkpoint: Checkpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
-        """Return where to continue. The group's offsets count, because a repartition or a user can move them."""
+        """Return where to continue. The group's offsets count, because a user can move them."""
         plan, name = self._compiled.plan, self._definition.name
-        if any(one.metadata == REPEATS for one in committed):
-            raise OffsetOutOfRangeError(
-                f"topic {plan.source.name!r} was repartitioned while the query {name!r} was behind, so it would "
-                "process some records twice. To start over, DROP the query. To accept the duplicates, commit the "
-                f"offsets of the group {self._definition.group_id!r} again with store.alter_offsets()"
-            )
         if plan.source.is_compacted != self._definition.reads_table:
             raise QueryError(
                 f"the cleanup policy of {plan.source.name!r} has changed, and with it the meaning of the query "
@@ -197,7 +190,7 @@ class Run:
         positions = before | {one.partition: one.committed or 0 for one in committed}
         if not positions and not plan.source.is_compacted:  # `seek` raises if later records were removed
             starts, ends = plan.source.raw.beginning_offsets(), self._definition.end_offsets
-            if any(0 < start - ends.get(partition, start) < REPARTITION_GAP for partition, start in starts.items()):
+            if any(start > ends.get(partition, start) for partition, start in starts.items()):
                 return {partition: min(start, ends.get(partition, start)) for partition, start in starts.items()}
         is_rewound = any(positions[partition] < offset for partition, offset in before.items())
         if is_rewound and plan.is_aggregated and not plan.source.is_compacted:
@@ -211,19 +204,16 @@ class Run:
         """Describe the target. Raise if it is a table in which new rows would no longer replace the old ones."""
         assert self._checkpoint is not None
         target, before = self._target, self._checkpoint.target
-        if before is not None and (target.topic_id, target.partition_count) == before[:2]:
-            return before
-        now = TargetVersion(target.topic_id, target.partition_count, min(target.beginning_offsets().values()))
-        is_repartitioned = before is None or now.start_offset - before.start_offset >= REPARTITION_GAP // 2
-        if is_repartitioned or not self._compiled.plan.is_updating or not self._checkpoint.counts.get("written"):
+        now = TargetVersion(target.topic_id, target.partition_count)
+        if before in (None, now) or not self._compiled.plan.is_updating or not self._checkpoint.counts.get("written"):
             return now
         if before is not None and now.topic_id != before.topic_id:
             raise QueryError(
                 f"the table {target.name!r} was deleted with its rows: DROP the query, and create it again"
             )
         raise QueryError(
-            f"partitions were added to the table {target.name!r}, so new rows would not replace the old ones: move "
-            f"those with `kafkalite topic repartition`, to more than {now.partitions} partitions"
+            f"partitions were added to the table {target.name!r}, so new rows would not replace the old ones: DROP "
+            "the query, run `kafkalite topic repartition` on the table, and create the query again"
         )
 
     def step(self) -> bool:
@@ -232,8 +222,8 @@ class Run:
         Raises:
             QueryError: A record fails, and `on_error` is `raise`. The records before it are committed.
             ProducerFencedError: Another run has taken over, or the query was replaced or dropped.
-            OffsetOutOfRangeError: Records were removed unread, or the source was repartitioned.
-            UnknownTopicError: A topic was deleted or repartitioned.
+            OffsetOutOfRangeError: Records were removed unread.
+            UnknownTopicError: A topic was deleted.
         """
         return self._process(self._pipeline.steps())
 

@@ -21,7 +21,6 @@ from kafkalite import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.model import REPARTITION_GAP
 from kafkalite.sql.aggregation import Aggregation, Group
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Guard
@@ -355,10 +354,10 @@ class Pipeline:
                 raise QueryError("a record of a table needs a key")
             before = last.pop(key, None)
             old = self.state.get(ROW + key) if before is None else (partitions[before], offsets[before])
-            if old is not None and old[0] != partitions[index] and offsets[index] - old[1] < REPARTITION_GAP:
+            if old is not None and old[0] != partitions[index]:
                 raise QueryError(
-                    f"the key {key!r} is also in partition {old[0]}, so the table has two rows for it: use "
-                    "`kafkalite topic repartition` to move each key to one partition"
+                    f"the key {key!r} is also in partition {old[0]}, so the table has two rows for it: DROP the "
+                    "query, and use `kafkalite topic repartition` to move each key to one partition"
                 )
             last[key] = index
         return chunk if len(last) == len(partitions) else chunk.pick(list(last.values()))

@@ -13,7 +13,6 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.formats.tables import chunk as chunks
 from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.model import REPARTITION_GAP
 from kafkalite.sql.topics import SourceTopic
 
 PROBE_OFFSETS: Final = 100
@@ -49,19 +48,13 @@ class TopicStream:
         """Continue at these offsets, or without any at the log start offsets. Raises `OffsetOutOfRangeError`."""
         positions = {}
         for partition, available in offset_ranges(self._raw).items():
-            is_added = offsets and available.start < REPARTITION_GAP
-            positions[partition] = offsets.get(partition, 0 if is_added else available.start)
+            positions[partition] = offsets.get(partition, 0 if offsets else available.start)
             self._check(partition, available, positions[partition])
         self.positions, self._follower, self._held_bytes = positions, None, 0
         self._held.clear()
 
     def _check(self, partition: int, available: range, offset: int) -> None:
         where = f"topic {self._topic.name!r}, partition {partition}"
-        if available.start - offset >= REPARTITION_GAP:
-            raise OffsetOutOfRangeError(
-                f"offset {offset} of {where} is from before the topic was repartitioned, and its offsets now start at "
-                f"{available.start}: run the statement again"
-            )
         if offset < available.start:
             raise OffsetOutOfRangeError(
                 f"offsets {offset} to {available.start - 1} of {where} were removed before the query read them. To "

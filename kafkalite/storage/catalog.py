@@ -6,9 +6,7 @@ value removes the fact. Keys and values are msgpack:
     key                   value
     ["topic", name]       {"id": bin 16, "logs": [[first log id, count], …], "settings": {…}, "created_ms": int};
                           "unchosen": true as well until a caller has chosen a number of partitions;
-                          "former": the "logs" that it had before each repartition, if there was one;
-                          "base": [offset, partitions], where the last repartition started its logs, and how many;
-                          "grown": the end offsets of its partitions each time that partitions were added since
+                          "grown": the end offsets of its partitions whenever more were added to a non-empty topic;
                           "settings" has only those that were set explicitly
     ["group", digest]     [group id, {setting: value, …}]: a group's configuration (`group_config`)
     ["store"]             {setting: value, …}, all of them
@@ -21,8 +19,7 @@ value removes the fact. Keys and values are msgpack:
 
 `rows` turns a batch of facts into rows of the index, the same way at a commit and at a rebuild. Each partition is a
 log. Its log id is found by counting through the topic's extents. So it takes one record to create a topic with 100,000
-partitions, or to add as many. New partitions always come last, so a partition keeps its log until the topic is
-repartitioned.
+partitions, or to add as many. New partitions always come last, so a partition keeps its log.
 """
 
 import re
@@ -38,7 +35,6 @@ from kafkalite.errors import (
     CorruptRecordError,
     InvalidPartitionsError,
     InvalidTopicError,
-    OffsetOutOfRangeError,
     UnknownPartitionError,
     UnknownTopicError,
 )
@@ -80,9 +76,9 @@ def check_name(name: str) -> None:
 
 
 def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """Return the topics whose whole name matches one of the patterns, without unfinished copies."""
+    """Return the topics whose whole name matches one of the patterns."""
     whole = re.compile("|".join(patterns))
-    return tuple(name for name in topics if whole.fullmatch(name) and not name.startswith(UNFINISHED))
+    return tuple(name for name in topics if whole.fullmatch(name))
 
 
 def check_partitions(count: Any) -> int:
@@ -96,8 +92,8 @@ class TopicState:
     """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
-        "base", "created_ms", "epoch", "extents", "former", "grown", "has_append_rules", "is_compacted", "is_unchosen",
-        "log_ids", "name", "overrides", "settings", "topic_id",
+        "created_ms", "epoch", "extents", "grown", "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "name",
+        "overrides", "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -110,8 +106,6 @@ class TopicState:
     def update(self, value: Mapping[str, Any]) -> None:
         """Update what may change while the topic exists."""
         self.extents: list[list[int]] = value["logs"]
-        self.former: list[list[list[int]]] = value.get("former", [])
-        self.base: Sequence[int] = value.get("base", ())
         self.grown: list[list[int]] = value.get("grown", [])
         self.is_unchosen: bool = value.get("unchosen", False)
         self.overrides: dict[str, Any] = value["settings"]
@@ -134,37 +128,9 @@ class TopicState:
         limit: int = self.settings["retention_ms"]
         return limit if limit >= 0 and "delete" in self.settings["cleanup_policy"] else float("inf")
 
-    def chosen_log(self, log_ids: Sequence[int], partition: int) -> int:
-        """Return the log of a partition that was chosen with an earlier `log_ids` of this topic.
-
-        If the topic was repartitioned since, the log is no longer the topic's, and the commit notices that.
-        """
-        return log_ids[partition] if partition < len(log_ids) else self.log_id(partition)
-
     def has_log(self, log_id: int) -> bool:
         """Return whether one of the partitions is in this log."""
         return any(first <= log_id < first + count for first, count in self.extents)
-
-    def base_offset(self, partition: int) -> int:
-        """Return the first offset that a partition's log ever had. Lower offsets are from before a repartition."""
-        return self.base[0] if self.base and partition < self.base[1] else 0
-
-    def refuse_stale(self, partition: int, offset: int) -> None:
-        """Raise `OffsetOutOfRangeError` for an offset from before the topic was repartitioned."""
-        if 0 <= offset < self.base_offset(partition):
-            raise OffsetOutOfRangeError(
-                f"offset {offset} of topic {self.name!r}, partition {partition} is from before the topic was "
-                f"repartitioned, and its offsets now start at {self.base_offset(partition)}: read the topic again; a "
-                "consumer group resumes at its translated offsets"
-            )
-
-    def former_partition(self, log_id: int) -> int:
-        """Return the partition that was in a log before the topic was repartitioned; raises `UnknownPartitionError`."""
-        for extents in self.former:
-            log_ids = _log_ids(extents)
-            if log_id in log_ids:
-                return log_ids.index(log_id)
-        raise UnknownPartitionError(f"topic {self.name!r} never had log {log_id}: get it again with store.topic()")
 
     def missing(self, partitions: int) -> int:
         """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
@@ -197,12 +163,9 @@ def topic_fact(
     topic: TopicState | None = None,
     *,
     is_unchosen: bool = False,
-    **history: Sequence[Any],
+    grown: Sequence[Sequence[int]] = (),
 ) -> Fact:
-    """Return the record that creates or changes a topic; raises `ConfigError` for settings that contradict each other.
-
-    `history` replaces the topic's `former`, `base` or `grown`.
-    """
+    """Return the record that creates or changes a topic; raises `ConfigError` for contradictory settings."""
     config.check_topic(settings)
     value = {
         "id": topic.topic_id if topic else disk.random_bytes(16),
@@ -212,9 +175,8 @@ def topic_fact(
     }
     if is_unchosen:
         value["unchosen"] = True
-    if topic is not None:
-        history = {"former": topic.former, "base": topic.base, "grown": topic.grown} | history
-    value |= {field: entries for field, entries in history.items() if entries}
+    if grown:
+        value["grown"] = grown
     return ("topic", name), value
 
 

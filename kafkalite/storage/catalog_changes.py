@@ -36,7 +36,7 @@ def alter_topic(
     if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
         raise InvalidPartitionsError(
             f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to different "
-            f"partitions: use topic.repartition({partitions}) to move them"
+            f"partitions: use kafkalite.repartition() to move them"
         )
     return _changed(snapshot, path, topic, added, settings)
 
@@ -50,13 +50,10 @@ def choose_partitions(snapshot: Snapshot, path: Path, topic: TopicState, partiti
 
 
 def delete_topic(snapshot: Snapshot, path: Path, name: str) -> list[Append]:
-    """Delete a topic, and the unfinished copies that a repartition has made of it."""
-    topic = snapshot.topic(name)
-    if topic is None:
+    """Delete a topic."""
+    if snapshot.topic(name) is None:
         raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists all topics")
-    copies = index.rows(snapshot.lmdb_transaction, index.topic_key(f"{catalog.UNFINISHED}{topic.topic_id.hex()}."))
-    names = [name, *(key[1:].decode() for key, _ in copies)]
-    return _appends(*((("topic", one), None) for one in names))
+    return _appends((("topic", name), None))
 
 
 def alter_store(snapshot: Snapshot, settings: Mapping[str, Any]) -> list[Append]:

@@ -35,17 +35,13 @@ import lmdb
 from kafkalite import config
 from kafkalite.errors import (
     KafkaliteError,
-    OffsetConflictError,
     OutcomeUnknownError,
     RecordTooLargeError,
     SequenceError,
     StoreFailedError,
-    UnknownPartitionError,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
-from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.records.split import split
 from kafkalite.storage import append_rules, catalog, frame, index, internal, key_index, segment
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, TopicState
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
@@ -103,7 +99,7 @@ Decide = Callable[[WritableSnapshot], Sequence[Append]]
 class Operation:
     """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
 
-    __slots__ = ("appends", "decide", "end", "error", "is_done", "is_moved", "may_start_sequence", "offsets")
+    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets")
 
     is_local_producer: ClassVar[bool] = False
     """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
@@ -117,14 +113,8 @@ class Operation:
         self.end = 0
         self.error: BaseException | None = None
         self.is_done = False
-        self.is_moved = False
-        """Whether `appends` were split again, because the topic was repartitioned after its batches were made."""
         self.may_start_sequence = True
         """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
-
-
-class _Repartitioned(Exception):  # noqa: N818  (a signal, not an error)
-    """An append is for a log that its topic no longer has."""
 
 
 class OwnWrite(Operation):
@@ -412,8 +402,6 @@ class Committer:
                     operation.appends = operation.decide(snapshot)
                     if isinstance(operation, Relocation):
                         add = self._add_copies
-                if operation.is_moved:
-                    operation.appends = [part for append in operation.appends for part in moved(append)]
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
                     size += frame.MAX_OVERHEAD + len(append[1][3])
@@ -422,11 +410,6 @@ class Committer:
                         return count
                     self._roll(group, size, operation)
                 add(transaction, group, operation)
-            except _Repartitioned:
-                self._ends.clear()
-                self._producers.clear()
-                operation.is_moved = True
-                return count  # `_append` tries again
             except KafkaliteError as error:
                 self._ends.clear()  # it may have offsets of an append that failed
                 self._producers.clear()
@@ -490,7 +473,7 @@ class Committer:
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
-            offset, latest = ends.get(log_id) or _end_of(transaction, log_id, topic)
+            offset, latest = ends.get(log_id) or index.log_end(transaction, log_id)
             if producer_id >= 0:
                 repeated = self._follow_producer(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
                 if repeated is not None:
@@ -605,40 +588,6 @@ class Committer:
         for change in group.changes:
             change(transaction)
         self._put(transaction, group)
-
-
-def _end_of(transaction: lmdb.Transaction, log_id: int, topic: TopicState | None) -> tuple[int, int]:
-    """Like `index.log_end`; raises `_Repartitioned`."""
-    if topic is not None and not topic.has_log(log_id):
-        raise _Repartitioned
-    return index.log_end(transaction, log_id)
-
-
-def moved(append: Append) -> list[Append]:
-    """Split a batch for a log that its topic no longer has into batches for the topic's current logs."""
-    log_id, batch, topic, _, due_ms = append
-    if topic is None or topic.has_log(log_id) or due_ms:  # a scheduled record finds its partition when it is due
-        return [append]
-    refuse_new_offsets(append)
-    partition = topic.former_partition(log_id)
-    if batch.producer_id >= 0:  # from a Kafka client, which asks for the partitions and sends it again
-        raise UnknownPartitionError(
-            f"topic {topic.name!r} was repartitioned since this batch was made for partition {partition}: refresh the "
-            "topic's metadata, then resend the records"
-        )
-    parts = split(batch, partition, KeyPartitions(topic.partition_count))
-    return [Append(topic.log_ids[part.partition], part.batch, topic) for part in parts]
-
-
-def refuse_new_offsets(append: Append) -> None:
-    """Raise `OffsetConflictError` if an append for a log that its topic no longer has expects an end offset."""
-    log_id, _, topic, expected, _ = append
-    if topic is not None and expected is not None:
-        raise OffsetConflictError(
-            f"topic {topic.name!r}, partition {topic.former_partition(log_id)}, has new offsets because the topic was "
-            "repartitioned: read it again, then try again",
-            expected,
-        )
 
 
 def _rows_of_records(log_id: int, batch: bytes) -> _Rows:

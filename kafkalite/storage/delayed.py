@@ -30,7 +30,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal
 from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, refuse_new_offsets
+from kafkalite.storage.commit import Append
 from kafkalite.storage.encoder import RawColumns, TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG
@@ -136,8 +136,6 @@ def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], repl
             result.append(append)
             continue
         snapshot.refresh(topic)
-        if not topic.has_log(log_id):
-            refuse_new_offsets(append)
         if expected is not None and expected != end:
             raise conflict(topic, log_id, expected, end)
         if topic.has_append_rules:
@@ -154,8 +152,7 @@ def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], repl
 
 
 def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
-    is_current = topic.has_log(append.log_id)
-    partition = topic.log_ids.index(append.log_id) if is_current else topic.former_partition(append.log_id)
+    partition = topic.log_ids.index(append.log_id)
     queue, partitions, pack = queue_of(topic), KeyPartitions(topic.partition_count), msgpack.Packer().pack
     _, stamps, keys, values, headers = opened(append.batch, 0)[1]
     retention_ms = inf if append.batch.fields[1] & LOG_APPEND_TIME else topic.retention_ms
@@ -167,7 +164,7 @@ def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
                 f"a record with the timestamp {stamp} would be older than retention_ms={retention_ms} of topic "
                 f"{topic.name!r} when it is due, at {due_ms}: omit timestamp_ms=, or increase the retention"
             )
-        follows_key = key is not None and (not is_current or partitions[key] == partition)
+        follows_key = key is not None and partitions[key] == partition
         yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
 
 

@@ -559,7 +559,7 @@ class Engine:
             known.settings, known.extents, known.log_ids = found.settings, found.extents, found.log_ids
             known.is_unchosen, known.is_compacted, known.epoch = found.is_unchosen, found.is_compacted, found.epoch
             known.overrides, known.has_append_rules = found.overrides, found.has_append_rules
-            known.former, known.base, known.grown = found.former, found.base, found.grown
+            known.grown = found.grown
             return known
         self._topics[name] = found
         return found
@@ -620,7 +620,7 @@ class Engine:
         self.wakeup.poke(topic.log_ids[:1])  # as above
 
     def delete_topic(self, name: str, also: Decide | None = None) -> None:
-        """Remove a topic and unfinished copies that a `repartition` has made of it; raises `UnknownTopicError`.
+        """Remove a topic; raises `UnknownTopicError`.
 
         The cleaner frees their space later. The records that `also` returns are appended in the same commit.
         """

@@ -114,7 +114,8 @@ class Expectation(NamedTuple):
         if not self.topic.has_log(self.log_id) or self.partition_count not in (0, self.topic.partition_count):
             what = "it" if self.key is None else f"key {self.key!r}"
             raise OffsetConflictError(
-                f"topic {self.topic.name!r} was repartitioned since {what} was read: read it again, then try again",
+                f"the partitions of topic {self.topic.name!r} have changed since {what} was read: read it again, then "
+                "try again",
                 self.offset,
             )
         if self.key is None:
@@ -219,7 +220,7 @@ class Builder:
                 raise TopicSettingsError(
                     f"key {key!r} has records in partition {partition}, but a key index would expect it in partition "
                     f"{partition_of(key)}: partitions were added, or a producer chose one explicitly. Use "
-                    "topic.repartition() with more partitions to move each key to its partition"
+                    "kafkalite.repartition() to move each key to its partition"
                 )
 
 

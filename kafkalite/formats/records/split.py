@@ -1,50 +1,8 @@
-"""Splitting a batch: by size, or among the partitions of a topic that has more of them than when the batch was made.
-
-A record with a key goes where the key belongs. A record without one stays in the partition that it was in.
-"""
-
-from bisect import bisect_left
-from collections.abc import Container, Sequence
-from typing import NamedTuple
+"""Splitting a batch by size."""
 
 from kafkalite.formats.records import compression, limits, native
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, Envelope, SealedBatch, codec_of
-from kafkalite.formats.records.partitioner import KeyPartitions
-
-
-class Part(NamedTuple):
-    """The records of a batch that go to one partition, as a new batch, with their original offsets."""
-
-    partition: int
-    batch: SealedBatch
-    offsets: Sequence[int]
-
-
-def split(
-    batch: SealedBatch,
-    partition: int,
-    partitions: KeyPartitions,
-    *,
-    base_offset: int = 0,
-    start: int = 0,
-    left_out: Container[bytes | None] = (),
-) -> list[Part]:
-    """Return the parts of a batch of a partition, without records before offset `start`, and without those of the keys
-    `left_out`. Raises `CorruptRecordError`.
-    """
-    envelope, columns = opened(batch, base_offset)
-    places: dict[int, list[int]] = {}
-    for place in range(bisect_left(columns.offsets, start), len(columns.offsets)):
-        key = columns.keys[place]
-        if key not in left_out:
-            places.setdefault(partition if key is None else partitions[key], []).append(place)
-    if [*map(len, places.values())] == [batch.last_offset_delta + 1]:
-        return [Part(number, batch, columns.offsets) for number in places]
-    return [
-        Part(number, _sealed(envelope, native.pick(columns, chosen)), [columns.offsets[place] for place in chosen])
-        for number, chosen in places.items()
-    ]
 
 
 def fitted(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = False) -> list[SealedBatch]:

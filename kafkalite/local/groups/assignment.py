@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.backend import Subscription
-from kafkalite.errors import FencedMemberError, KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
@@ -54,8 +54,6 @@ class OwnedPartitions:
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
         try:
             offsets, bounds = member.committed_offsets(owners), self._bounds_of(owners)
-            if bounds.keys() != logs:
-                raise FencedMemberError("a topic was repartitioned while its partitions were assigned")
             for topic, number in owners:
                 log_id = topic.log_ids[number]
                 self._add(log_id, (topic, number))
@@ -98,26 +96,9 @@ class OwnedPartitions:
         reader.log.seek(offset)
 
     def bounds(self, log_id: int) -> tuple[int, int]:
-        """Return a partition's start and end offsets. Raises `FencedMemberError` after a repartition."""
+        """Return a partition's start and end offsets."""
         reader = self.readers[log_id]
-        found = self._bounds_of([(reader.source.topic, reader.log.partition)])
-        if log_id not in found:
-            raise FencedMemberError(
-                f"topic {reader.source.topic.name!r} was repartitioned, and its offsets changed: poll "
-                "again to resume in the new partitions"
-            )
-        return found[log_id]
-
-    def extend(self, ends: dict[int, int]) -> bool:
-        """Add the current ends of partitions that replaced those in `ends`. Return whether there were any."""
-        owners = [
-            (reader.source.topic, reader.log.partition)
-            for log_id, reader in self.readers.items()
-            if log_id not in ends and any(extents[0][0] in ends for extents in reader.source.topic.former)
-        ]
-        added = {log_id: end for log_id, (_, end) in self._bounds_of(owners).items() if log_id not in ends}
-        ends |= added
-        return bool(added)
+        return self._bounds_of([(reader.source.topic, reader.log.partition)])[log_id]
 
     def lag(self, log_id: int, position: int) -> int:
         """Return the number of offsets between this position and the end of the partition."""

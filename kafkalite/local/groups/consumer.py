@@ -191,10 +191,8 @@ class LocalMember:
                     with contextlib.suppress(FencedMemberError):
                         self._assignment.reset(self.membership, lost)
 
-    def wait(self, ends: dict[int, int] | None, deadline: Deadline) -> bool:
+    def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
         membership = self.membership
-        if ends is not None and self._assignment.extend(ends):
-            return True
         has_partitions = bool(membership.owned) or membership.is_settled
         if (ends is not None and has_partitions and self._assignment.is_at(ends)) or deadline.passed():
             return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling

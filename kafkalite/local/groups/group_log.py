@@ -370,18 +370,13 @@ class Committed(NamedTuple):
 
 
 def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
-    """Return the records that commit these offsets.
-
-    Raises `UnknownTopicError`, `UnknownPartitionError`, or `OffsetOutOfRangeError` for an offset from before a
-    repartition.
-    """
+    """Return the records that commit these offsets. Raises `UnknownTopicError`, `UnknownPartitionError`."""
     encoder, topics = OffsetCommits(group_id), TopicLookup(snapshot)
     stamp = clock.now_ms()
     records: list[KeyedRecord] = []
     for (name, number), (offset, metadata, leader_epoch) in offsets.items():
         topic = existing_topic(topics, name)
         topic.log_id(number)  # raises UnknownPartitionError
-        topic.refuse_stale(number, offset)
         value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
         records.append((encoder.key(name, number), value))
     return records

@@ -111,7 +111,7 @@ class Membership:
         self._valid_logs: Partitions = NONE
         """The partitions that it owns as long as that record is still `_valid`."""
         self._valid_catalog = -1
-        """The catalog version for which that holds: a topic may have been repartitioned since."""
+        """The catalog version for which that holds: a topic may have been deleted since."""
         self.catalog = -1
         """The catalog version that the group's topics were last compared with."""
         self.announced_catalog = -1
@@ -435,9 +435,6 @@ class Membership:
             selected = self._ahead(snapshot, offsets) if is_delivered else offsets
             self._refuse_foreign(snapshot, selected)
             if is_explicit:
-                for log_id, offset in selected.items():
-                    topic, number = self.owned[log_id]
-                    topic.refuse_stale(number, offset)
                 self._refuse_outdated(snapshot, selected)
             return selected
 
@@ -512,7 +509,7 @@ class Membership:
                 if log_id in logs and position > self._committed.get(log_id, -1)
             }
 
-        if select(self.owned):  # not those that were deleted, or have other logs since a repartition
+        if select(self.owned):  # not those that were deleted
             self._commit(lambda snapshot: select(self.recorded(snapshot) or NONE))
         return is_current
 

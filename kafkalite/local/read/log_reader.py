@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
@@ -175,13 +175,6 @@ class LogReader:
         """Set the row of the next batch, which saves a lookup."""
         self._rows = [row]
 
-    def refuse_repartitioned(self) -> None:
-        """Raise `UnknownTopicError` if the partition has moved to another log, with different offsets."""
-        if self._topic.log_ids[self.partition] != self.log_id:
-            raise UnknownTopicError(
-                f"topic {self._topic.name!r} was repartitioned during the read, and its offsets changed: read it again"
-            )
-
     def has_looked_up(self) -> bool:
         """Return whether the next batch's position is already known."""
         return bool(self._rows)
@@ -322,7 +315,6 @@ class LogReader:
         """Return the rows of the next published batches, starting at an offset."""
         start, rows = self._engine.read(self._find_batches, offset)
         if offset < start:
-            self._topic.refuse_stale(self.partition, offset)
             raise OffsetOutOfRangeError(
                 f"offset {offset} of topic {self._topic.name!r}, partition {self.partition} was removed: "
                 f"the first one left is {start}"
@@ -332,7 +324,6 @@ class LogReader:
     def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
         """Return the log start offset, and the rows for `_published`."""
         snapshot.refresh(self._topic)
-        self.refuse_repartitioned()
         published, size = snapshot.positions.published, 0
         rows: list[BatchRow] = []
         for row in snapshot.batches(self.log_id, offset):

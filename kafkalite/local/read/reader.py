@@ -142,9 +142,7 @@ class LocalReader:
         return any(count < source.topic.partition_count for source, count in self._growing)
 
     def _grow(self) -> None:
-        """Follow new partitions from their beginning. Raises `UnknownTopicError` if a topic was repartitioned."""
-        for reader in self._readers:
-            reader.log.refuse_repartitioned()
+        """Follow new partitions from their beginning."""
         for number, (source, known) in enumerate(self._growing):
             count = source.topic.partition_count
             self._readers += [PartitionReader(self._engine, source, partition, 0) for partition in range(known, count)]

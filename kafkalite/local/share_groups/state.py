@@ -79,18 +79,13 @@ Letters = list[tuple[int, int, Sequence[Append]]]
 class SharePartitionKey:
     """One partition of one share group, with the keys of its state."""
 
-    __slots__ = ("partition", "state_key", "topic")
+    __slots__ = ("log_id", "partition", "state_key", "topic")
 
     def __init__(self, group_id: str, topic: TopicState, partition: int) -> None:
         self.topic = topic
         self.partition = partition
-        topic.log_id(partition)  # raises UnknownPartitionError
+        self.log_id = topic.log_id(partition)  # raises UnknownPartitionError
         self.state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
-
-    @property
-    def log_id(self) -> int:
-        """The partition's log. A repartition replaces it, which is allowed until the group has acquired a record."""
-        return self.topic.log_ids[self.partition]
 
     def __repr__(self) -> str:
         return f"<SharePartitionKey {self.topic.name!r}, partition {self.partition}>"

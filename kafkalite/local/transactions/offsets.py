@@ -19,7 +19,7 @@ from kafkalite.storage.snapshot import Snapshot
 def sent_offset_records(engine: Engine, snapshot: Snapshot, sent: GroupOffsets) -> list[KeyedRecord]:
     """Return the records that commit these offsets.
 
-    Raises `FencedMemberError`, `UnknownTopicError`, `UnknownPartitionError`, `OffsetOutOfRangeError`.
+    Raises `FencedMemberError`, `UnknownTopicError`, `UnknownPartitionError`.
     """
     for topic in sent.topics.values():
         snapshot.refresh(topic)

@@ -1,15 +1,13 @@
 """Admin, version 0. Each action needs the permissions of the closest Kafka API, and calls the store's public method."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
 from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES, READS, SCANS
 from kafkalite.errors import (
-    ClosedError,
-    ConfigError,
     UnknownTopicError,
     UnsupportedError,
 )
@@ -41,7 +39,7 @@ from kafkalite.server.limits import Limits
 from kafkalite.server.topics import PartitionBudget, check_count
 from kafkalite.storage import delayed
 from kafkalite.storage.acls import read_acls, restriction
-from kafkalite.storage.catalog import UNFINISHED, TopicState, check_name
+from kafkalite.storage.catalog import TopicState, check_name
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
@@ -94,12 +92,9 @@ def _describe_topic(request: AdminRequest, call: Call) -> AdminResponse:
 
 
 def _described(topic: TopicState, call: Call) -> AdminResponse:
-    def layout(extents: Sequence[Sequence[int]]) -> Layout:
-        return Layout(extents=[Extent(first=first, count=count) for first, count in extents])
-
+    layout = Layout(extents=[Extent(first=first, count=count) for first, count in topic.extents])
     description = TopicDescription(
-        topic_id=topic.topic_id, created_ms=topic.created_ms, is_unchosen=topic.is_unchosen,
-        layout=layout(topic.extents), former=[layout(one) for one in topic.former], base=topic.base,
+        topic_id=topic.topic_id, created_ms=topic.created_ms, is_unchosen=topic.is_unchosen, layout=layout
     )  # fmt: skip
     names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else CLIENT_SETTINGS
     return AdminResponse(topic=description, settings=_as_text(topic.settings, names))
@@ -108,8 +103,6 @@ def _described(topic: TopicState, call: Call) -> AdminResponse:
 def _create_topic(request: AdminRequest, call: Call) -> AdminResponse:
     call.check_creation(request.name)
     check_name(request.name)
-    if request.name.startswith(UNFINISHED):
-        raise ConfigError(f"topic names that start with {UNFINISHED!r} are reserved: choose another name")
     with contextlib.suppress(UnknownTopicError):
         call.broker.topics.find(request.name)
         return _describe_topic(request, call)
@@ -136,17 +129,6 @@ def _alter_topic(request: AdminRequest, call: Call) -> AdminResponse:
     if partitions is not None:
         PartitionBudget(call.broker.topics).take(topic.missing(check_count(partitions)))
     call.broker.store.topic(topic.name, create=False).alter(partitions=partitions, **_settings("topic", request))
-    return _described(call.broker.engine.current(topic), call)
-
-
-def _repartition(request: AdminRequest, call: Call) -> AdminResponse:
-    def stop_if_disconnected(_copied: int, _total: int) -> None:
-        if call.stream.is_over:
-            raise ClosedError("the connection was closed during the repartition: call it again to resume")
-
-    topic = authorized_topic(call, request.name, request.topic_id, "ALTER")
-    PartitionBudget(call.broker.topics).take(max(0, check_count(request.partitions) - topic.partition_count))
-    call.broker.store.topic(topic.name, create=False).repartition(request.partitions, progress=stop_if_disconnected)
     return _described(call.broker.engine.current(topic), call)
 
 
@@ -265,7 +247,6 @@ _ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse 
     Action.CREATE_TOPIC: (_create_topic, CHORES),
     Action.CHOOSE_PARTITIONS: (_choose_partitions, CHORES),
     Action.ALTER_TOPIC: (_alter_topic, CHORES),
-    Action.REPARTITION: (_repartition, CHORES),
     Action.LIST_SCHEDULED: (_list_scheduled, READS),
     Action.COUNT_SCHEDULED: (_count_scheduled, SCANS),
     Action.DESCRIBE_GROUPS: (_describe_groups, SCANS),

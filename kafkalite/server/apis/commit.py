@@ -187,7 +187,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
         raise InvalidRequestError("a commit's producer id, epoch and attempt must not be negative")
     for topic, log_id in {(topic, one.log_id) for topic, one in zip(topics, data.batches, strict=True)}:
         if not topic.has_log(log_id):
-            topic.former_partition(log_id)  # raises unless the log was ever this topic's
+            raise UnknownPartitionError(f"topic {topic.name!r} has no log {log_id}: get it again with store.topic()")
     pending.targets = [
         Target(topic, DELAYED_LOG if one.due_ms else one.log_id, envelope.parse(one.records).count)
         for topic, one in zip(topics, data.batches, strict=True)

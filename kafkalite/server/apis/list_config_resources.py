@@ -17,7 +17,6 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage import group_config
-from kafkalite.storage.catalog import UNFINISHED
 
 
 async def list_config_resources(request: ListConfigResourcesRequest, call: Call) -> ListConfigResourcesResponse:
@@ -32,9 +31,7 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
     if not types <= {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}:
         return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, config_resources=())
     names = await call.run(call.broker.engine.topic_names)
-    found = [(TOPIC, name) for name in names if not name.startswith(UNFINISHED)] + [
-        (BROKER, str(one)) for one in call.brokers.addresses
-    ]
+    found = [(TOPIC, name) for name in names] + [(BROKER, str(one)) for one in call.brokers.addresses]
     found += [(GROUP, name) for name in await call.run(call.broker.engine.read, group_config.group_ids)]
     resources = [
         ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types

@@ -409,14 +409,3 @@ async def test_stores_and_topics_pickle(path: Path) -> None:
         await its_topic.append(6)
         assert await values(topic) == [5, 6]
         await copy.close()
-
-
-@in_loop
-async def test_a_topic_is_repartitioned(path: Path) -> None:
-    async with aio.connect(path) as store:
-        topic = await store.topic("t", partitions=2)
-        await topic.append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"a"])
-        await topic.repartition(5)
-        assert topic.partition_count == 5
-        assert (await topic.append(b"4", key=b"a")).offset >= 2
-        assert [record.value async for record in topic.read(key=b"a")] == [b"1", b"3", b"4"]

@@ -111,17 +111,6 @@ def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual
     assert [list(batch.timestamps_ms) for batch in topic.batches()] == [*([one] for one in stamps[:4]), stamps[4:]]
 
 
-def test_a_pending_record_is_scheduled_although_its_topic_was_repartitioned(
-    store: Store, manual_clock: ManualClock
-) -> None:
-    topic = store.topic("t", key=str, value=str, key_index=True, partitions=2)
-    with store.transaction() as transaction:
-        transaction.send_many(topic, "abcdef", keys="abcdef", delay=1)
-        topic.repartition(5)
-    manual_clock.advance(1)
-    assert [(record := topic.get(key)) and record.value for key in "abcdef"] == [*"abcdef"]
-
-
 def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: ManualClock) -> None:
     jobs, count = store.topic("jobs", value=int), MAX_SPANS + 500
     jobs.append_many(range(count))
@@ -169,7 +158,7 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
     retry_at: dict[int, int] = {}
     deliveries: Counter[int] = Counter()
     store = kafkalite.connect(path, durability="none", segment_bytes=1 << 19)
-    for turn, action in enumerate(["compact", "rebuild", "backup", "repartition", "vacuum", "repair"] * 3):
+    for turn, action in enumerate(["compact", "rebuild", "backup", "vacuum", "repair"] * 3):
         keyed, jobs = store.topic("keyed", key=int, value=int), store.topic("jobs", value=int)
         for number in range(10 * turn, 10 * turn + 10):
             due[number] = keyed.append(number, key=number, delay=draw.randint(1, 60)).timestamp_ms
@@ -178,8 +167,6 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
         store.topic("junk", retention_bytes=1).append(bytes(300_000))
         if action == "compact":
             store.compact()
-        elif action == "repartition":
-            keyed.repartition(keyed.partition_count + 1)
         else:
             path = store.backup(tmp_path / f"{turn}.klite").path if action == "backup" else path
             store.close()

@@ -503,7 +503,6 @@ def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: 
     rebuild(path)
     site.store = open_store(path)
     assert site.store.stats().era == 1
-    site.store.topic("orders").repartition(3)
     site.uploader().sync()
     assert len(site.names("generations")) == 1
     site.assert_restores()

@@ -145,14 +145,6 @@ def test_trim_deletes_the_oldest_records(run: Run, orders: Path) -> None:
     assert run("topic", "trim", orders, "orders", "--before", "1", "-p", "7").exit_code == 1
 
 
-def test_repartition_keeps_a_key_together(run: Run, path: Path) -> None:
-    with kafkalite.connect(path) as store:
-        store.topic("t").append_many([b"%d" % number for number in range(20)], keys=[b"a", b"b"] * 10)
-    assert run("topic", "repartition", path, "t", "--partitions", 4).stdout == "t: 4 partitions\n"
-    assert run("consume", path, "t", "--key", "b").stdout.split() == [str(number) for number in range(1, 20, 2)]
-    assert run("topic", "repartition", path, "t", "--partitions", 3).exit_code == 1
-
-
 def test_a_large_store_shows_offsets_and_says_so(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     exact = run("topic", "list", orders).stdout
     monkeypatch.setattr("kafkalite.cli.counts.MAX_BATCHES", 1)

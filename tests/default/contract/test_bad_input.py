@@ -97,7 +97,6 @@ TOPIC: list[Case] = [
     ("topic.alter(partitions=2)", InvalidPartitionsError),
     ("topic.alter(partitions=3, retention=1)", ConfigError),
     ("topic.alter(partitions=3, min_compaction_lag_ms=2, max_compaction_lag_ms=1)", ConfigError),
-    ("topic.repartition(0)", InvalidPartitionsError),
     ("topic.delete_records({0: -1})", OffsetOutOfRangeError),
     ("topic.delete_records({0: 1, 1: 99})", OffsetOutOfRangeError),
     ("topic.delete_records({0: True})", OffsetOutOfRangeError),
@@ -174,7 +173,7 @@ WRITES = [
     "store.delete_topic('t')", "store.producer()", "store.transaction()", "store.consumer_group('g', 't')",
     "store.alter_offsets('g', {FIRST: 0})", "store.delete_group('g')", "store.add_user('alice', 'secret')",
     "store.clear_acls()", "topic.append(b'x')", "topic.append_many([b'x'])", "topic.alter(retention_ms=1)",
-    "topic.delete_records({0: 1})", "topic.repartition(3)", "store.alter_group('g', share_isolation_level=None)",
+    "topic.delete_records({0: 1})", "store.alter_group('g', share_isolation_level=None)",
 ]  # fmt: skip
 
 

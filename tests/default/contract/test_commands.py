@@ -101,15 +101,12 @@ def test_operations_on_files_refuse_a_url(target: str, command: str) -> None:
     assert "works on a store's files" in run(target, command.replace("URL", target), exit_code=2).replace("│ ", "")
 
 
-def test_key_lookups_and_repartition_work_unless_it_is_apache_kafka(target: str, store: kafkalite.Store) -> None:
+def test_key_lookups_work_unless_it_is_apache_kafka(target: str, store: kafkalite.Store) -> None:
     if is_apache_kafka(store):
         assert "has no key_index" in run(target, "topic create prices -c key.index=true", exit_code=1)
-        run(target, "topic create prices")
-        assert "has no repartition" in run(target, "topic repartition prices -p 3", exit_code=1)
         return
-    run(target, "topic create prices -c key.index=true")
+    run(target, "topic create prices -p 3 -c key.index=true")
     run(target, "produce prices -K ,", "tea,1\npot,2\ntea,3\n")
-    run(target, "topic repartition prices -p 3")
     assert run(target, "consume prices --latest --key tea") == "3\n"
     assert rows(target, "topic list") == [{"topic": "prices", "partitions": 3, "records": 3}]
 

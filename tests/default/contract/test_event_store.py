@@ -1,4 +1,4 @@
-"""Conditional appends, key lookups and repartitioning: what makes a store an event store."""
+"""Conditional appends and key lookups: what makes a store an event store."""
 
 import threading
 from functools import partial
@@ -102,19 +102,6 @@ def test_items_are_the_latest_records_without_tombstones(
     assert {record.key: record.value for record in topic.items()} == {b"a": b"3", b"c": b"5"}
 
 
-@needs_kafkalite
-def test_repartitioning_keeps_the_order_of_each_key(store: kafkalite.Store) -> None:
-    topic = store.topic("t", partitions=1, key_index=True)
-    keys = [b"%d" % (number % 5) for number in range(20)]
-    topic.append_many([b"%d" % number for number in range(20)], keys=keys)
-    topic.repartition(3)
-    latest = topic.get(b"1")
-    assert latest is not None
-    topic.append(b"new", key=b"1", expected_key_offset=latest.offset)
-    assert topic.partition_count == 3
-    assert [record.value for record in topic.read(key=b"1")] == [b"1", b"6", b"11", b"16", b"new"]
-
-
 def test_a_transaction_commits_the_offsets_of_another_consumer(store: kafkalite.Store) -> None:
     source, target = store.topic("source"), store.topic("target")
     source.append_many([b"a", b"b"])
@@ -171,7 +158,6 @@ def test_a_cluster_refuses_what_it_cannot_do_before_anything_is_sent(store: kafk
         partial(in_transaction),
         partial(topic.get, b"k"),
         partial(topic.alter, key_index=True),
-        partial(topic.repartition, 2),
         partial(store.topic, "t", key_index=True),
         partial(store.topic, "new", key_index=True),
         partial(store.alter, durability="none"),

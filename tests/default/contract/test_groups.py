@@ -274,13 +274,3 @@ def test_a_read_does_not_continue_in_a_recreated_topic(
     store.topic("t", value=str).append_many("1234567")
     with pytest.raises(UnknownTopicError):
         next(records)
-
-
-@over(clusters="Kafka cannot repartition")
-def test_a_read_does_not_continue_after_a_repartition(store: kafkalite.Store) -> None:
-    topic = store.topic("t", key=str, value=int)
-    topic.append_many(range(8), keys="abcdefgh")
-    records = topic.read()
-    topic.repartition(3)
-    with pytest.raises(UnknownTopicError, match="repartitioned"):
-        next(records)

@@ -167,19 +167,18 @@ def test_there_is_no_write_skew(store: kafkalite.Store) -> None:
 
 
 @needs_kafkalite
-@pytest.mark.parametrize("change", ["alter", "repartition"])
-def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str, change: str) -> None:
+def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> None:
     """The rival has its own connection where that is possible, so that this one does not know of the change."""
     with nullcontext(store) if target == ":memory:" else kafkalite.connect(target) as rival:
 
         def grow(name: str) -> Table:
             table = table_of(rival, name)
-            table.alter(partitions=8) if change == "alter" else table.repartition(8)
+            table.alter(partitions=8)
             assert table.append(1, key="a").partition != 0
             return table
 
         table = table_of(store, "read", partitions=1)
-        with pytest.raises(OffsetConflictError, match="repartitioned"), store.transaction() as transaction:  # noqa: PT012
+        with pytest.raises(OffsetConflictError, match="have changed since"), store.transaction() as transaction:  # noqa: PT012
             increment(transaction, table, "a")
             grow("read")
         with store.transaction() as transaction:

@@ -56,15 +56,6 @@ class OpenTransaction:
         self._logs.transactions.end(self._producer, is_commit=is_commit, gets_epoch=False)
 
 
-def repartition(shop: Store, _copy: Store, _backup: Path) -> None:
-    shop.topic("t").repartition(2)
-    add(shop, range(100, 200))
-
-
-def repartition_copy(_shop: Store, copy: Store, _backup: Path) -> None:
-    copy.topic("t").repartition(2)
-
-
 def create_again(shop: Store, _copy: Store, _backup: Path) -> None:
     """Retention has removed the offset by which a checksum would show it."""
     shop.delete_topic("t")
@@ -91,8 +82,6 @@ def marker_at_last_offset(store: Store) -> None:
 
 
 EVENTS = {
-    "repartition": repartition,
-    "repartition of the copy": repartition_copy,
     "create again": create_again,
     "restore": restore(lambda _: None),
     "restore, write past": restore(lambda store: add(store, range(100, 200))),
@@ -126,12 +115,6 @@ def test_a_running_and_a_restarted_mirror_stop(
     assert sorted(int(one.value or b"") for one in copy.topic("t").read()) == list(range(30))
     copy.delete_topic("t")
     assert run(shop, copy).lag == 0
-
-
-def test_the_unfinished_copy_of_a_repartition_is_left_out(shop: Store, copy: Store) -> None:
-    shop.topic("u").append(b"1")
-    shop.topic("u").repartition(2, progress=lambda *_: Mirror(shop.path, copy.path, exclude=["u"]).run(until="end"))
-    assert copy.topics() == [progress.TOPIC, "t"]
 
 
 def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store, copy: Store) -> None:

@@ -23,7 +23,7 @@ from kafkalite.remote import extensions
 from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
 from kafkalite.storage import upload_state
-from kafkalite.storage.catalog import UNFINISHED, TopicState
+from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append
 from kafkalite.storage.key_index import Expectation
 from tests.conftest import OpenStore
@@ -217,14 +217,8 @@ def test_keys_routed_with_a_stale_count_never_land_in_the_wrong_partition(
     with pytest.raises(kafkalite.UnknownPartitionError):
         writer.commit_transaction(Commit([append(topic, b"0", key=key) for key in keys]), TIMEOUT)
     writer.commit_transaction(Commit([append(topic, b"1", key=key) for key in keys]), TIMEOUT)
-    early, late = ([Commit([append(topic, value, key=key) for key in keys])] for value in (b"2", b"3"))
-    store.topic("t").repartition(5)
-    writer.commit_all(early, TIMEOUT)
-    writer.commit_all(late, TIMEOUT)
-    assert early[0].is_moved
     for key in keys:
-        assert [record.value for record in store.topic("t").read(key=key)] == [b"1", b"2", b"3"]
-    assert topic.base == list(store.topic("t")._state.base)
+        assert [record.value for record in store.topic("t").read(key=key)] == [b"1"]
 
 
 def payload(*columns: Any, count: int = 1, attributes: int = 0) -> SealedBatch:
@@ -303,9 +297,6 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
     extensions.alter_topic(connection, topic, {"retention_ms": -1, "key_index": True}, 3)
     assert (topic.partition_count, topic.settings) == (3, store.topic("new").settings)
     store.topic("new").append(b"1", key=b"k")
-    extensions.repartition(connection, topic, 4)
-    with pytest.raises(kafkalite.OffsetOutOfRangeError):
-        topic.refuse_stale(0, 0)
     store.topic("t").append(b"1")
     with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
         queue.poll(timeout=TIMEOUT)
@@ -323,7 +314,7 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
     extensions.flush(connection, TIMEOUT)
     assert extensions.store_settings(connection) == store.settings
     assert store.settings["flush_interval_ms"] == 7
-    assert extensions.stats(connection).partitions == store.stats().partitions == 5
+    assert extensions.stats(connection).partitions == store.stats().partitions == 4
 
 
 def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
@@ -339,7 +330,6 @@ def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Co
         (extensions.create_topic, ("other", None, {})),
         (extensions.alter_topic, (topic, {"retention_ms": 1}, None)),
         (extensions.alter_topic, (topic, {}, 2)),
-        (extensions.repartition, (topic, 2)),
         (extensions.key_end_offset, (topic, 0, b"k")),
         (extensions.groups, (["g"],)),
         (extensions.alter_offsets, ("g", {T0: 0})),
@@ -382,7 +372,7 @@ def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pyt
 
 
 def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
-    for name in ("b", "hidden", "a", f"{UNFINISHED}a"):
+    for name in ("b", "hidden", "a"):
         engine_of(store).create_topic(name, 1, {})
     assert extensions.topic_names(connection) == ["a", "b", "hidden", "t"]
     store.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))

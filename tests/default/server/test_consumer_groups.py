@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import GroupNotEmptyError, StoreBusyError, TopicPartition
+from kafkalite import StoreBusyError, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.formats.schemas.error_codes import ErrorCode
@@ -462,15 +462,6 @@ def test_a_pattern_may_ignore_case(store: kafkalite.Store, groups: ConsumerGroup
 def test_what_re2_does_not_have_is_refused(groups: ConsumerGroups, regex: str) -> None:
     assert refused(lambda: Client(groups, subscribed_topic_regex=regex)) == 128
     assert not groups.knows("g", "one")
-
-
-def test_a_topic_is_not_repartitioned_while_a_client_reads_it(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    client = Client(groups)
-    with pytest.raises(GroupNotEmptyError, match="Kafka clients of the group 'g'"):
-        store.topic("t").repartition(4)
-    client.beat(member_epoch=-1)
-    with store.consumer_group("g", ["t"]):
-        store.topic("t").repartition(4)
 
 
 def test_a_pattern_finds_topics_that_come_later(store: kafkalite.Store, groups: ConsumerGroups) -> None:

@@ -39,7 +39,6 @@ from kafkalite.server.partition_log import (
 )
 from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.commit import Append, Operation
-from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from tests.default.formats.records.test_batch import whole
 from tests.default.local.read.test_log_reader_isolation import Wire
@@ -254,13 +253,12 @@ def test_records_without_a_timestamp_are_retained_from_their_append(
         assert not list(topic.read())
 
 
-def test_records_without_a_timestamp_survive_a_repartition_and_a_mirror(
+def test_records_without_a_timestamp_survive_a_mirror(
     store: kafkalite.Store, logs: PartitionLogs, tmp_path: Path
 ) -> None:
-    topic = store.topic("untimed", retention_ms=86_400_000)
+    store.topic("untimed", retention_ms=86_400_000)
     keys = [b"%d" % number for number in range(8)]
     logs.append([Produced(state(store, "untimed"), 0, sent(*keys, keys=keys, base_timestamp=-1))])
-    topic.repartition(4)
     store.compact()
     Mirror(store.path, tmp_path / "copy.klite", ["untimed"]).run(until="end")
     with kafkalite.connect(tmp_path / "copy.klite") as copy:
@@ -412,59 +410,6 @@ def test_what_was_appended_before_the_leader_ended_is_not_refused(store: kafkali
     committer.leadership = None
     assert isinstance(first, Appended)
     assert isinstance(second, errors.NotLeaderError)
-
-
-def test_a_batch_that_is_sent_again_after_a_repartition_is_appended_once(
-    logs: PartitionLogs, store: kafkalite.Store
-) -> None:
-    def send(first: int, *values: bytes) -> Any:
-        (outcome,) = append(logs, store, sent(*values, producer_id=5, producer_epoch=0, base_sequence=first))
-        return outcome
-
-    topic = store.topic("t")
-    assert isinstance(send(0, b"0", b"1"), Appended)
-    assert isinstance(send(2, b"2"), Appended)
-    with store.consumer_group("g", topic) as group:
-        assert len(list(group.records())) == 3
-    topic.repartition(3)
-    assert isinstance(send(2, b"2"), Appended)
-    assert isinstance(send(0, b"0", b"1"), Appended)
-    assert isinstance(send(4, b"4"), errors.SequenceError)
-    assert isinstance(send(3, b"3"), Appended)
-    assert [record.value for record in topic.read()] == [b"0", b"1", b"2", b"3"]
-    with store.consumer_group("g", topic) as group:
-        assert sum(group.lag().values()) == 1
-        assert [record.value for record in group.records()] == [b"3"]
-
-
-def test_after_a_repartition_the_record_with_the_greatest_timestamp_is_found(
-    logs: PartitionLogs, store: kafkalite.Store
-) -> None:
-    append(logs, store, sent(b"0", b"1", producer_id=5, producer_epoch=0, base_sequence=0))
-    store.topic("t").repartition(3)
-    assert logs.list_offset(state(store), 0, GREATEST_TIMESTAMP) == ListedOffset(2_000_000_000, 1000)
-
-
-def test_the_first_batch_of_a_producer_is_not_lost_in_a_repartition(
-    logs: PartitionLogs, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def send(sequence: int) -> Any:
-        batch = sent(b"%d" % sequence, producer_id=5, producer_epoch=0, base_sequence=sequence)
-        return append(logs, store, batch)[0]
-
-    commit_all = Engine.commit_all
-
-    def commit_late(*given: Any) -> None:
-        monkeypatch.undo()
-        store.topic("t").repartition(3)
-        commit_all(*given)
-
-    monkeypatch.setattr(Engine, "commit_all", commit_late)
-    assert isinstance(send(0), errors.UnknownPartitionError)  # the client sends it again, behind the next one
-    assert isinstance(send(1), errors.UnknownPartitionError)
-    assert isinstance(send(0), Appended)
-    assert isinstance(send(1), Appended)
-    assert [record.value for record in store.topic("t").read()] == [b"0", b"1"]
 
 
 def test_a_committed_fetch_reads_the_open_transactions_once_for_all_partitions(

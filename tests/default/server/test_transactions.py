@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import OffsetConflictError, ProducerFencedError, UnsupportedError
+from kafkalite.errors import OffsetConflictError, ProducerFencedError
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
@@ -43,7 +43,6 @@ from kafkalite.formats.schemas.apis.txn_offset_commit import (
 )
 from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.server.server import Server, serve
-from kafkalite.storage.maintenance import transfer
 from kafkalite.system import clock
 from tests.default.server.apis.test_consumer_groups import beat, join
 from tests.default.server.kit import fetch, produce_request, sent
@@ -433,24 +432,3 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
     assert idle.send(b"2") == 0
     assert (idle.end(commit=True), busy.end(commit=True)) == (0, 0)
     assert embedded(topic) == [b"0", b"2"]
-
-
-def test_a_repartition_waits_for_transactions_of_the_topic(
-    store: kafkalite.Store, topic: Any, client: WireClient, version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    producer = Producer(client, version)
-    assert producer.send(b"0") == 0
-    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 0)
-    with pytest.raises(UnsupportedError, match="open transaction"):
-        topic.repartition(2)
-    assert producer.end(commit=True) == 0
-    assert producer.commit_offset(1) == 0
-    with pytest.raises(UnsupportedError, match="topic 'in' is in an open transaction of transactional_id='t'"):
-        store.topic("in").repartition(2)
-    monkeypatch.setattr(transfer, "TRANSACTION_TIMEOUT", 60)
-    monkeypatch.setattr(transfer, "pause", lambda *_: producer.end(commit=True))
-    store.topic("in").repartition(2)
-    topic.repartition(2)
-    assert producer.send(b"1") == 0
-    assert producer.end(commit=True) == 0
-    assert embedded(topic) == [b"0", b"1"]

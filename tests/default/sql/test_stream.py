@@ -1,4 +1,4 @@
-"""Statements whose topics are repartitioned, created again, or trimmed while they hold a position."""
+"""Statements whose topics are created again or trimmed while they hold a position."""
 
 import json
 from typing import Any
@@ -36,10 +36,7 @@ def copied(store: kafkalite.Store) -> list[int]:
     return sorted(json.loads(record.value or b"")["n"] for record in store.topic("out").read())
 
 
-@pytest.mark.parametrize("event", ["repartition", "create again"])
-def test_the_commit_for_a_replaced_log_is_refused(
-    store: kafkalite.Store, event: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     add(store, range(6))
     running = iter(store.sql(COPY))
     next(running), next(running)
@@ -48,33 +45,17 @@ def test_the_commit_for_a_replaced_log_is_refused(
     commit = Run._commit
 
     def late(*arguments: Any) -> None:
-        if event == "repartition":
-            store.topic("t").repartition(3)
-        else:
-            store.delete_topic("t")
-            add(store, range(2, 6))
+        store.delete_topic("t")
+        add(store, range(2, 6))
         commit(*arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(Run, "_commit", late)
-        with pytest.raises((OffsetOutOfRangeError, UnknownTopicError)):
+        with pytest.raises(UnknownTopicError):
             next(running)
     assert {one.metadata for one in read_offsets(engine_of(store), name).values()} <= {before.metadata}
     assert catch_up(store, COPY)["read"] == 4
     assert copied(store) == list(range(6))
-
-
-def test_a_statement_that_would_repeat_records_after_a_repartition_stops(store: kafkalite.Store) -> None:
-    store.topic("t", partitions=2)
-    add(store, range(10), partition=0)
-    add(store, range(10, 20), partition=1)
-    running = iter(store.sql(COPY))
-    for _ in range(4):
-        next(running)
-    store.topic("t").repartition(3)
-    with pytest.raises(OffsetOutOfRangeError, match="would process some records twice"):
-        catch_up(store, COPY)
-    assert len(copied(store)) == 6
 
 
 @pytest.mark.parametrize("is_running", [True, False])
@@ -133,33 +114,17 @@ def test_a_joined_topic_is_loaded_again_if_a_tombstone_may_be_gone(
     assert [next(rows), next(rows)] == [(0, None), (1, "old")]
 
 
-def test_a_table_keeps_its_rows_across_a_repartition(store: kafkalite.Store) -> None:
+def test_a_table_refuses_a_key_in_two_partitions(store: kafkalite.Store) -> None:
     statement = "INSERT INTO out SELECT count(*) AS n FROM t EMIT CHANGES"
-    store.topic("t", cleanup_policy="compact")
+    store.topic("t", partitions=3, cleanup_policy="compact")
     add(store, range(6))
     catch_up(store, statement)
-    store.topic("t").repartition(3)
     add(store, range(8))
     catch_up(store, statement)
     assert next(store.sql("SELECT n FROM out")) == (8,)
     add(store, range(1), partition=(next(store.topic("t").read(key=b"0")).partition + 1) % 3)
     with pytest.raises(kafkalite.QueryError, match="the table has two rows for it"):
         catch_up(store, statement)
-
-
-def test_a_joined_topic_is_loaded_again_after_a_repartition(store: kafkalite.Store) -> None:
-    names = store.topic("names", cleanup_policy="compact")
-    names.append_many([b'{"name":"old"}'] * 8, keys=[b"%d" % number for number in range(8)])
-    add(store, range(1))
-    rows = iter(store.sql("SELECT n, name FROM t JOIN names ON t._key = names._key EMIT CHANGES"))
-    assert tuple(next(rows)) == (0, "old")
-    names.repartition(4)
-    names.append_many([b'{"name":"new"}'] * 4, keys=[b"%d" % number for number in range(4)])
-    add(store, range(8))
-    assert [tuple(next(rows)) for _ in range(8)] == [(n, "new" if n < 4 else "old") for n in range(8)]
-    store.topic("t").repartition(2)
-    with pytest.raises(OffsetOutOfRangeError, match="repartitioned"):
-        next(rows)
 
 
 def test_a_statement_follows_partitions_that_are_added(store: kafkalite.Store) -> None:

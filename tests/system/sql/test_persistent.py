@@ -115,9 +115,6 @@ def test_a_query_stops_when_its_topics_no_longer_mean_the_same(store: kafkalite.
     add(store, 2)
     with pytest.raises(QueryError, match="partitions were added to the table 'totals'"):
         run(store)
-    store.topic("totals").repartition(4)
-    run(store)
-    assert list(store.sql("SELECT total FROM totals")) == [(3,)]
     store.delete_topic("totals")
     store.topic("totals", cleanup_policy="compact")
     with pytest.raises(QueryError, match="was deleted with its rows"):

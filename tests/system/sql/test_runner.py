@@ -42,15 +42,6 @@ def test_it_follows_create_replace_and_drop(store: kafkalite.Store) -> None:
     assert len(values(store, "out")) == 2
 
 
-def test_it_continues_after_a_repartition(store: kafkalite.Store) -> None:
-    store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
-    with QueryRunner(store):
-        wait_for(store, "out", [1])
-        store.topic("orders").repartition(3)
-        add(store, "2", "3")
-        wait_for(store, "out", [1, 2, 3])
-
-
 def test_a_runner_takes_over_from_one_that_has_stopped(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -3,7 +3,7 @@
 Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
 repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
 from its position: it must see each committed record once and in the order of its key, or get a justified error.
-Transactions that read and update counters stay open across compactions and repartitions.
+Transactions that read and update counters stay open across compactions.
 """
 
 import copy
@@ -24,10 +24,8 @@ from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.mirror import Mirror
-from kafkalite.model import REPEATS
 from kafkalite.server.partition_log import Appended, FetchedPartition, PartitionLogs, Produced, Wanted
 from kafkalite.server.share_member import ServedMember
 from kafkalite.server.transactions import ProducerOf
@@ -65,8 +63,7 @@ class State:
     is_stale: bool = False
     """The assigned consumer's positions, its records, and whether `log` was repartitioned since."""
     consumed: Counter[Pair] = field(default_factory=Counter)
-    may_repeat: set[Pair] = field(default_factory=set)
-    """What the consumer group has got, and what a repartition has announced that it may get again."""
+    """What the consumer group has got."""
     counters: dict[str, int] = field(default_factory=dict)
 
 
@@ -136,9 +133,7 @@ class Round:
         elif draw < 0.93:
             self.store.topic("junk").append(self.random.randbytes(300_000))
         else:
-            kind = self.random.choice(
-                ["compact"] * 3 + ["repartition"] * 2 + ["back_up", "restore", "vacuum", "rebuild"]
-            )
+            kind = self.random.choice(["compact"] * 3 + ["back_up", "restore", "vacuum", "rebuild"])
             getattr(self, kind)()
             self.update_counters()
             # A restored store is mostly written past the mirror's position first. But a mirror notices reopened
@@ -205,10 +200,7 @@ class Round:
                     topic.append(rival_value, key=rival)
                     counters.pop(rival, None)
                     counters |= {} if rival_value is None else {rival: rival_value}
-                    if (draw := chance.random()) < 0.1:
-                        topic.repartition(topic.partition_count + 1)
-                        is_stale = True
-                    elif draw < 0.3:
+                    if chance.random() < 0.3:
                         self.store.compact()
             except OffsetConflictError:
                 assert is_stale
@@ -224,20 +216,6 @@ class Round:
     def compact(self) -> None:
         self.store.compact()
         self.counts["compactions"] += 1
-
-    def repartition(self) -> None:
-        if self.has_share_group:
-            return
-        for who in list(self.state.pending):
-            self.end(who, is_commit=self.random.random() < 0.6)
-        topic = self.store.topic(self.random.choice(TOPICS))
-        topic.repartition(topic.partition_count + 1)
-        self.may_conflict.add(topic.name)
-        if topic.name == "log":
-            self.state.is_stale = bool(self.state.positions)
-            if any(one.metadata == REPEATS for one in read_offsets(engine_of(self.store), "group").values()):
-                self.state.may_repeat |= set(self.state.consumed)
-        self.counts["repartitions"] += 1
 
     def back_up(self) -> None:
         self.store.flush()
@@ -350,7 +328,7 @@ class Round:
         with self.store.consumer_group("group", "log") as group:
             records = group.records(max_records=None if is_last else self.pace.randrange(1, 12))
             state.consumed.update((record.key, record.value) for record in records)
-        assert {pair for pair, count in state.consumed.items() if count > 1} <= state.may_repeat
+        assert max(state.consumed.values(), default=1) == 1
         assert set(state.consumed) <= set(self.committed("log"))
         assert not is_last or set(state.consumed) == set(self.committed("log"))
 
@@ -381,17 +359,9 @@ class Round:
 
     def insert(self, target: str, *, is_last: bool) -> None:
         """Restart a statement, and stop it after a few commits."""
-        try:
-            for progress in islice(self.store.sql(STATEMENTS[target]), None if is_last else self.pace.randrange(1, 5)):
-                if not progress["lag"]:
-                    break
-        except OffsetOutOfRangeError:
-            (name,) = [one.group_id for one in self.store.groups() if one.group_id.startswith(f"sql-{target}-")]
-            assert {one.metadata for one in read_offsets(engine_of(self.store), name).values()} == {REPEATS}
-            self.store.delete_group(name)
-            self.store.delete_topic(target)
-            self.counts["refused statements"] += 1
-            return self.insert(target, is_last=is_last)
+        for progress in islice(self.store.sql(STATEMENTS[target]), None if is_last else self.pace.randrange(1, 5)):
+            if not progress["lag"]:
+                break
         if target == "routed":
             pairs = pairs_of(self.store, target)
             self.check("log", pairs, is_whole=is_last)
@@ -402,7 +372,6 @@ class Round:
                 for key, values in by_key(self.committed("log")).items()
             }
         self.counts["statement runs"] += 1
-        return None
 
     def share(self, fetches: int) -> None:
         """A Kafka client of a share group takes records, accepts most, and leaves."""

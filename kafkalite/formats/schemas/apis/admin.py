@@ -22,7 +22,6 @@ class Action(IntEnum):
     CREATE_TOPIC = 2
     CHOOSE_PARTITIONS = 3
     ALTER_TOPIC = 4
-    REPARTITION = 5
     DESCRIBE_GROUPS = 6
     ALTER_OFFSETS = 7
     DELETE_GROUP = 8
@@ -82,14 +81,12 @@ class Layout(Struct):
 
 
 class TopicDescription(Struct):
-    """A topic's record in the catalog. `former` has the layouts before each repartition."""
+    """A topic's record in the catalog."""
 
     topic_id: Uuid
     created_ms: Int64
     is_unchosen: Boolean
     layout: Layout
-    former: Sequence[Layout]
-    base: Sequence[Int64]
 
 
 class PartitionName(Struct):

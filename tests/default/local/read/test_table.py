@@ -117,7 +117,6 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
     store = open_store(path)
     topic = store.topic("t")
     assert_unchanged()
-    topic.repartition(5)
     change(20)
     assert_unchanged()
 

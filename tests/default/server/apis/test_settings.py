@@ -72,7 +72,6 @@ def test_settings_survive_a_restart_a_backup_and_a_copy(tmp_path: Path, script_o
         name = script.topic(*wanted.items())
         assert script.alter(GROUP, "g" * 1000, ("share.delivery.count.limit", SET, "3")) == 0
         store.topic(name, cleanup_policy="compact,delete", compression_type="none").alter(config={"segment.ms": 5})
-        store.topic(name).repartition(2)
         store.backup(tmp_path / "backup")
         kafkalite.copy_topics(store, tmp_path / "copy")
     for path in ("a", "backup", "copy"):
@@ -93,7 +92,6 @@ def test_the_python_api_obeys_timestamp_limits_that_were_set(store: kafkalite.St
         with pytest.raises(InvalidTimestampError), store.transaction() as transaction:
             transaction.send(topic, b"a", timestamp_ms=wrong)
     topic.append(b"within the limits", timestamp_ms=now + HOUR // 2)
-    topic.repartition(2)  # records that were accepted earlier may still be moved
     assert script.alter(TOPIC, "t", ("message.timestamp.after.max.ms", DELETE, None)) == 0
     topic.append(b"the limit was deleted", timestamp_ms=now * 1000)
     assert len(list(topic.read())) == 3
