@@ -1,4 +1,4 @@
-"""Back up a store during writes, restore it, and copy one of its topics.
+"""Back up a store during writes, and restore it.
 
     python examples/backup.py
 
@@ -43,10 +43,6 @@ def main() -> None:
             readings = store.topic("readings")
             print("restored completely:", readings.end_offsets()[0] >= 1000)
             print("check:", "clean" if store.check().ok else "damaged")
-            store.topic("notes").append(b"restored on Monday")
-
-            copied = kafkalite.copy_topics(store, directory / "notes.klite", ["note*"])
-            print("copied:", [(topic.name, topic.records) for topic in copied])
 
 
 if __name__ == "__main__":

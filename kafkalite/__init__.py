@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.connect import connect
-from kafkalite.api.copying import copy_topics
 from kafkalite.api.delivery import Delivery
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, Row
@@ -106,7 +105,6 @@ if TYPE_CHECKING:
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
-    from kafkalite.storage.maintenance.copy_topics import CopiedTopic
     from kafkalite.storage.maintenance.repair import RepairReport, repair
     from kafkalite.storage.maintenance.repair import check_store as check
     from kafkalite.storage.maintenance.stats import PartitionStats, Stats
@@ -127,7 +125,6 @@ __all__ = [
     "ConfigError",
     "ConsumerGroup",
     "ControlledServer",
-    "CopiedTopic",
     "CorruptRecordError",
     "DeadLetter",
     "Delivery",
@@ -211,7 +208,6 @@ __all__ = [
     "__version__",
     "check",
     "connect",
-    "copy_topics",
     "dead_letters",
     "json",
     "optional",
@@ -227,7 +223,6 @@ _LAZY = {
     "CompactReport": "kafkalite.storage.maintenance.cleaner",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.server.controlled",
-    "CopiedTopic": "kafkalite.storage.maintenance.copy_topics",
     "DeadLetter": "kafkalite.api.dead_letters",
     "DoNotRetry": "kafkalite.api.retries",
     "PartitionStats": "kafkalite.storage.maintenance.stats",

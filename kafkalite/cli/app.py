@@ -147,7 +147,6 @@ COMMANDS = {
         "completion",
         "console",
         "consume",
-        "copy",
         "group",
         "info",
         "log",

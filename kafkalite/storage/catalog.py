@@ -47,8 +47,6 @@ from kafkalite.system import clock, disk
 
 CATALOG_LOG: Final = 0
 FIRST_USER_LOG: Final = 16
-UNFINISHED: Final = "unfinished-copy."
-"""Prefix of the names of unfinished copies. Patterns do not match these topics."""
 MAX_PARTITIONS: Final = 1_000_000
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""

@@ -161,9 +161,8 @@ def test_a_rebuilt_index_and_a_backup_know_that_no_number_was_chosen(tmp_path: P
         store.topic("open")
         store.topic("chosen", partitions=1)
         store.backup(tmp_path / "backup")
-        kafkalite.copy_topics(store, tmp_path / "copy")
     (tmp_path / "s" / "index").unlink()
-    for name in ("s", "backup", "copy"):
+    for name in ("s", "backup"):
         again = open_store(tmp_path / name)
         assert again.topic("open", partitions=4).partition_count == 4
         with pytest.raises(TopicSettingsError, match="has 1 partitions, not 4"):

@@ -68,8 +68,8 @@ SECTIONS = (
     ("Serialization", ("JSON", "MSGPACK", "json", "optional", "Serde")),
     ("Checking and repairing", ("check", "Report", "repair", "RepairReport")),
     (
-        "Backing up, copying and compacting",
-        ("BackupReport", "copy_topics", "CopiedTopic", "CompactReport", "vacuum", "VacuumReport"),
+        "Backing up and compacting",
+        ("BackupReport", "CompactReport", "vacuum", "VacuumReport"),
     ),
     ("Serving Kafka clients", ("serve", "Server")),
 )

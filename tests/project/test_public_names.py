@@ -82,7 +82,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     store.topic("orders").append(b"1")
 seldom = {"subprocess", "tempfile", "difflib", "kafkalite.storage.maintenance"}
 assert not seldom & set(sys.modules), seldom & set(sys.modules)
-assert {"check", "repair", "copy_topics", "Report"} <= set(dir(kafkalite))
+assert {"check", "repair", "vacuum", "Report"} <= set(dir(kafkalite))
 """
     with procs.python(code, tmp_path / "shop.klite", env=UNMEASURED) as child:
         child.succeed()

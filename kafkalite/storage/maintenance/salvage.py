@@ -41,6 +41,7 @@ from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import (
+    DELETE_HORIZON,
     FIELDS,
     MAGICS,
     PREFIX,
@@ -49,6 +50,7 @@ from kafkalite.formats.records.envelope import (
     Envelope,
     SealedBatch,
     parse,
+    seal,
     sealed,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
@@ -68,7 +70,6 @@ from kafkalite.storage.maintenance.damaged_files import (
     read_superblock,
 )
 from kafkalite.storage.maintenance.lost_outcomes import LostOutcomes, Outcomes, Rescued
-from kafkalite.storage.maintenance.transfer import MAX_OFFSETS, emptied, plain
 from kafkalite.storage.place import Place
 from kafkalite.storage.recovery import End
 from kafkalite.storage.superblock import State
@@ -80,6 +81,8 @@ NO_LIMIT: Final = 1 << 64
 """Greater than every position."""
 NEW_EPOCH: Final = -1
 """The leader epoch of the repair's own batches: the repaired store's era."""
+MAX_OFFSETS: Final = 2**31 - 1
+"""The maximum number of offsets that an empty batch can span."""
 FACTS_PER_BATCH: Final = 10_000
 
 
@@ -438,7 +441,7 @@ class Salvage:
         if was_committed is None:
             return sealed(envelope, data)
         self._decided[was_committed].append(Lost(log_id, envelope.base_offset, envelope.last_offset))
-        return plain(envelope, data) if was_committed else emptied(envelope)
+        return _plain(envelope, data) if was_committed else _emptied(envelope)
 
     def _is_superseded(self, log_id: int, envelope: Envelope) -> bool:
         epochs = self._epochs.get(log_id, {})
@@ -623,6 +626,29 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
             lost.add(commit)
         salvage.outcomes = lost.found(first.owner_of)
     return salvage
+
+
+def _plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
+    """Return a batch without its producer, and without its transaction."""
+    return seal(
+        bytes(view[BATCH_HEADER_SIZE:]),
+        header.count,
+        header.base_timestamp,
+        header.max_timestamp,
+        header.attributes & ~TRANSACTIONAL,
+        header.last_offset_delta,
+        magic=header.magic,
+    )
+
+
+def _emptied(header: Envelope) -> SealedBatch:
+    """Return an empty batch that spans the same offsets, marked like those that compaction leaves."""
+    return native.encode(
+        [],
+        base_timestamp=header.base_timestamp,
+        last_offset_delta=header.last_offset_delta,
+        attributes=DELETE_HORIZON,
+    )
 
 
 def _merged(ranges: Iterable[Lost]) -> list[Lost]:

@@ -37,7 +37,6 @@ def test_the_library_refuses_urls() -> None:
     calls = [
         kafkalite.connect,
         back_up,
-        lambda target: kafkalite.copy_topics("../s.klite", target),
         lambda target: Mirror("../s.klite", target).run(until="end"),
     ]
     check_each([(call, target) for call in calls for target in (*URLS, Path(URLS[0]))], check)
@@ -49,7 +48,7 @@ def test_the_commands_refuse_urls(run: Run) -> None:
         assert result.exit_code != 0
         assert "unsupported scheme" in " ".join(result.output.split())
 
-    targets = [f"{name} ../s.klite URL" for name in ("copy", "mirror --once")]
+    targets = ["mirror --once ../s.klite URL"]
     targets += ["backup URL copy.klite"]  # its target may be a URL
     stores = ["topic create URL t", "produce URL t", "info URL", "check URL", "repair URL", "vacuum URL", "serve URL"]
     check_each([*targets, *stores], check)

@@ -140,7 +140,7 @@ def test_a_local_store_has_operations_on_files(store: kafkalite.Store, tmp_path:
 def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy.klite"
     calls = [store.check, store.compact, partial(store.backup, copy)]
-    for call in [*calls, partial(kafkalite.copy_topics, store, copy)] if isinstance(store, kafkalite.Store) else calls:
+    for call in calls:
         with pytest.raises(UnsupportedError, match="works on the files of a store"):
             call()
     for function in (kafkalite.check, kafkalite.vacuum):

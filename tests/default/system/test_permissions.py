@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.mirror import Mirror
 from kafkalite.storage import checkpoint
 from kafkalite.storage.maintenance.repair import repair
 from kafkalite.storage.maintenance.vacuum import vacuum
@@ -74,7 +75,7 @@ def test_a_new_copy_is_as_private_as_its_source(tmp_path: Path) -> None:
         store.topic("t").append(b"secret")
     path.chmod(0o600)
     for suffix in ("", ".klite"):
-        kafkalite.copy_topics(path, tmp_path / f"copy{suffix}")
+        Mirror(path, tmp_path / f"copy{suffix}").run(until="end")
     assert modes(tmp_path) == {("file", 0o600), ("directory", 0o700)}
 
 

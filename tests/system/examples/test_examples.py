@@ -21,7 +21,7 @@ EXPECTED = {
     ],
     "backup": [
         r"^a backup: monday.klite of \d+ segment\(s\)\noverwriting it: refused\n",
-        r"restored completely: True\ncheck: clean\ncopied: \[\('notes', 1\)\]\n$",
+        r"restored completely: True\ncheck: clean\n$",
     ],
     "exactly_once": [r"^workers killed: 3\npayments booked: 40 more than once: 0\ncheck: clean\n$"],
     "quick_start": [

@@ -65,7 +65,7 @@ def test_the_responses_are_those_of_apache_kafka(script: Script, part: str) -> N
     assert ours.keys() == kafka.keys()
 
 
-def test_settings_survive_a_restart_a_backup_and_a_copy(tmp_path: Path, script_of: Callable[[Server], Script]) -> None:
+def test_settings_survive_a_restart_and_a_backup(tmp_path: Path, script_of: Callable[[Server], Script]) -> None:
     wanted = {"cleanup.policy": "delete,compact", "compression.type": "uncompressed", "retention.ms": "-1"}
     with kafkalite.connect(tmp_path / "a", durability="none") as store, serve(store, port=0) as server:
         script = script_of(server)
@@ -73,13 +73,11 @@ def test_settings_survive_a_restart_a_backup_and_a_copy(tmp_path: Path, script_o
         assert script.alter(GROUP, "g" * 1000, ("share.delivery.count.limit", SET, "3")) == 0
         store.topic(name, cleanup_policy="compact,delete", compression_type="none").alter(config={"segment.ms": 5})
         store.backup(tmp_path / "backup")
-        kafkalite.copy_topics(store, tmp_path / "copy")
-    for path in ("a", "backup", "copy"):
+    for path in ("a", "backup"):
         with serve(tmp_path / path, port=0) as server:
             script = script_of(server)
             assert {key: one[0] for key, one in script.overrides(TOPIC, name).items()} == wanted | {"segment.ms": "5"}
-            if path != "copy":  # which has only topics
-                assert script.overrides(GROUP, "g" * 1000)["share.delivery.count.limit"][0] == "3"
+            assert script.overrides(GROUP, "g" * 1000)["share.delivery.count.limit"][0] == "3"
 
 
 def test_the_python_api_obeys_timestamp_limits_that_were_set(store: kafkalite.Store, script: Script) -> None:

@@ -376,22 +376,6 @@ def test_readers_and_groups_go_on_while_a_topic_is_compacted(open_store: Open, t
     assert len(list(topic.read())) == 30
 
 
-def test_a_compacted_topic_can_be_copied(path: Path, open_store: Open, tmp_path: Path) -> None:
-    store = open_store(path)
-    topic = store.topic("t", cleanup_policy="compact", delete_retention_ms=0)
-    topic.append_many([b"%d" % number for number in range(40)], keys=[b"%d" % (number % 7) for number in range(40)])
-    clean(store)
-    topic.append(bytes(100_000), key=b"large")
-    topic.append(None, key=b"1")
-    for _ in range(2):  # the last record goes, and leaves a batch without any
-        engine_of(store).locks.write.holding(1, forget, store)
-        clean(store)
-    target = open_store(tmp_path / "target")
-    kafkalite.copy_topics(store, target)
-    assert [tuple(record) for record in target.topic("t").read()] == [tuple(record) for record in topic.read()]
-    assert target.topic("t").end_offsets() == {0: 42}
-
-
 def forget(store: kafkalite.Store) -> None:
     """That a topic was compacted, so that it is again."""
     with engine_of(store).index.begin(write=True) as transaction:
