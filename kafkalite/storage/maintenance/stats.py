@@ -228,7 +228,7 @@ class PartitionWatch:
         return [
             PartitionStats(
                 topic.name, partition, log.start, log.end, log.size, log.appended,
-                None if log.is_damaged else log.records, log.end - topic.base_offset(partition) - log.markers,
+                None if log.is_damaged else log.records, log.end - log.markers,
             )
             for topic in topics
             for partition, log in enumerate(map(self._logs.__getitem__, topic.log_ids))
