@@ -25,8 +25,6 @@ MAX_RECORD_BYTES: Final = GIB // 2
 DURATION: Final = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d{0,9})?)S)?)?)"
 """A start position in ISO 8601's days, hours, minutes and seconds (KIP-1106)."""
 _REPLICAS: Final = r"\*|(\d+:\d+(,\d+:\d+)*)?"
-LISTS: Final = ("cleanup_policy", "follower_replication_throttled_replicas", "leader_replication_throttled_replicas")
-"""The settings whose values are comma-separated lists."""
 NO_EFFECT: Final = "Stored for compatibility with Kafka; it has no effect."
 
 
@@ -41,6 +39,20 @@ class Setting(NamedTuple):
     meaning: str
     pattern: str | None = None
     """A regular expression for the strings that are valid besides the choices."""
+    is_list: bool = False
+    """Whether the value is a comma-separated list."""
+
+    # Only for topic settings
+    broker_name: str | None = None
+    """The broker setting that is its default in Kafka. A server describes it as a synonym (KIP-226)."""
+    is_append_rule: bool = False
+    """Whether `storage.append_rules` applies it. Appends skip those rules unless the topic sets one."""
+    is_public: bool = False
+    """Whether a server shows it without DESCRIBE_CONFIGS, because a client needs it to append, read or retry."""
+    is_mirrored: bool = False
+    """Whether a mirror copies it: it decides which records a topic keeps, and cannot refuse old records."""
+    is_extension: bool = False
+    """Whether Kafka lacks it. Apache Kafka supports only its default, which a server does not describe."""
 
     @property
     def type_name(self) -> str:
@@ -72,7 +84,7 @@ class Setting(NamedTuple):
 
     def _convert(self, value: Any) -> Any:
         if isinstance(value, str) and self.scope in ("topic", "group_config"):
-            value = ",".join(items(value)) if self.name in LISTS else value.strip()
+            value = ",".join(items(value)) if self.is_list else value.strip()
         if self.type is bool and isinstance(value, str) and value.lower() in ("true", "false"):
             return value.lower() == "true"
         if self.type is float and isinstance(value, int) and not isinstance(value, bool):
@@ -137,63 +149,89 @@ _ROWS: Final = (
             "Minimum fraction of disk space that holds live data: the cleaner moves live batches out of the emptiest "
             "segments. 0 disables this."),
     Setting("topic", "retention_ms", int, -1, (-1, INT64_MAX),
-            "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days)."),
+            "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days).",
+            broker_name="log.retention.ms", is_public=True, is_mirrored=True),
     Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
-            "The oldest batches are removed as long as at least this many bytes remain; -1 keeps all."),
+            "The oldest batches are removed as long as at least this many bytes remain; -1 keeps all.",
+            broker_name="log.retention.bytes", is_public=True, is_mirrored=True),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
-            "Whether records are removed by age and size, when a newer record has the same key, both, or never."),
+            "Whether records are removed by age and size, when a newer record has the same key, both, or never.",
+            broker_name="log.cleanup.policy", is_list=True, is_public=True, is_mirrored=True),
     Setting("topic", "min_cleanable_dirty_ratio", float, 0.5, (0.0, 1.0),
-            "Fraction of a partition that must be uncompacted before it is compacted again."),
+            "Fraction of a partition that must be uncompacted before it is compacted again.",
+            broker_name="log.cleaner.min.cleanable.ratio", is_mirrored=True),
     Setting("topic", "min_compaction_lag_ms", int, 0, (0, INT64_MAX),
-            "Minimum age of a record before compaction may remove it."),
+            "Minimum age of a record before compaction may remove it.",
+            broker_name="log.cleaner.min.compaction.lag.ms", is_mirrored=True),
     Setting("topic", "max_compaction_lag_ms", int, INT64_MAX, (1, INT64_MAX),
-            "Age at which a record is compacted regardless of min_cleanable_dirty_ratio."),
+            "Age at which a record is compacted regardless of min_cleanable_dirty_ratio.",
+            broker_name="log.cleaner.max.compaction.lag.ms", is_mirrored=True),
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
-            "How long compaction keeps a tombstone: a record with a null value, which deletes its key."),
+            "How long compaction keeps a tombstone: a record with a null value, which deletes its key.",
+            broker_name="log.cleaner.delete.retention.ms", is_mirrored=True),
     Setting("topic", "max_message_bytes", int, MIB, (0, INT32_MAX),
-            "Maximum size of one record: key, value and headers. No record can exceed 512 MiB."),
+            "Maximum size of one record: key, value and headers. No record can exceed 512 MiB.",
+            broker_name="message.max.bytes", is_public=True),
     Setting("topic", "max_decompressed_message_bytes", int, INT32_MAX - 8, (1, INT32_MAX - 8),
-            "Maximum size of one record in a Kafka client's compressed batch."),
+            "Maximum size of one record in a Kafka client's compressed batch.",
+            broker_name="max.decompressed.message.bytes"),
     Setting("topic", "message_timestamp_type", str, "CreateTime", ("CreateTime", "LogAppendTime"),
-            "Whether a record's timestamp is set by the producer or on append (KIP-32)."),
+            "Whether a record's timestamp is set by the producer or on append (KIP-32).",
+            broker_name="log.message.timestamp.type", is_public=True),
     Setting("topic", "message_timestamp_after_max_ms", int, 3_600_000, (0, INT64_MAX),
-            "How far in the future a record's timestamp may be. The default applies only to Kafka clients."),
+            "How far in the future a record's timestamp may be. The default applies only to Kafka clients.",
+            broker_name="log.message.timestamp.after.max.ms", is_append_rule=True),
     Setting("topic", "message_timestamp_before_max_ms", int, INT64_MAX, (0, INT64_MAX),
-            "How far in the past a record's timestamp may be."),
+            "How far in the past a record's timestamp may be.",
+            broker_name="log.message.timestamp.before.max.ms", is_append_rule=True),
     Setting("topic", "compression_type", str, "producer",
             ("producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
             "How batches are stored: as the producer compressed them, or always with this codec. kafkalite's own "
-            "producers use zstd in place of gzip, snappy and lz4."),
+            "producers use zstd in place of gzip, snappy and lz4.", broker_name="compression.type", is_public=True),
     Setting("topic", "compression_gzip_level", int, -1, (-1, 9),
-            "The level at which a Kafka client's batches are recompressed with gzip: 1 to 9, or -1 for the default."),
+            "The level at which a Kafka client's batches are recompressed with gzip: 1 to 9, or -1 for the default.",
+            broker_name="compression.gzip.level"),
     Setting("topic", "compression_lz4_level", int, 9, (1, 17),
-            "The level at which a Kafka client's batches are recompressed with lz4."),
+            "The level at which a Kafka client's batches are recompressed with lz4.",
+            broker_name="compression.lz4.level"),
     Setting("topic", "compression_zstd_level", int, 3, (-131_072, 22),
-            "The level at which a Kafka client's batches are recompressed with zstd."),
+            "The level at which a Kafka client's batches are recompressed with zstd.",
+            broker_name="compression.zstd.level"),
     Setting("topic", "min_insync_replicas", int, 1, (1, INT32_MAX),
-            "How many replicas must be in sync for an append to succeed, unless a Kafka client sets acks to 0 or 1."),
+            "How many replicas must be in sync for an append to succeed, unless a Kafka client sets acks to 0 or 1.",
+            broker_name="min.insync.replicas", is_append_rule=True),
     Setting("topic", "flush_messages", int, INT64_MAX, (1, INT64_MAX),
-            "Flush each time a partition has grown by this many records, whatever the store's durability."),
+            "Flush each time a partition has grown by this many records, whatever the store's durability.",
+            broker_name="log.flush.interval.messages", is_append_rule=True),
     Setting("topic", "flush_ms", int, INT64_MAX, (0, INT64_MAX),
-            "Maximum time until a record is flushed. If the store's durability allows more, each append is flushed."),
+            "Maximum time until a record is flushed. If the store's durability allows more, each append is flushed.",
+            is_append_rule=True),
     Setting("topic", "remote_storage_enable", bool, False, (False,),
             "Whether old records move to remote storage (KIP-405), which kafkalite does not have."),
     Setting("topic", "key_index", bool, False, (),
-            "Whether to index the latest record of each key, for get(key) and expected_key_offset=."),
-    Setting("topic", "file_delete_delay_ms", int, 60_000, (0, INT64_MAX), NO_EFFECT),
-    Setting("topic", "follower_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS),
-    Setting("topic", "index_interval_bytes", int, 4096, (0, INT32_MAX), NO_EFFECT),
-    Setting("topic", "leader_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS),
-    Setting("topic", "local_retention_bytes", int, -2, (-2, INT64_MAX), NO_EFFECT),
-    Setting("topic", "local_retention_ms", int, -2, (-2, INT64_MAX), NO_EFFECT),
-    Setting("topic", "preallocate", bool, False, (), NO_EFFECT),
+            "Whether to index the latest record of each key, for get(key) and expected_key_offset=.",
+            is_public=True, is_mirrored=True, is_extension=True),
+    Setting("topic", "file_delete_delay_ms", int, 60_000, (0, INT64_MAX), NO_EFFECT,
+            broker_name="log.segment.delete.delay.ms"),
+    Setting("topic", "follower_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
+            is_list=True),
+    Setting("topic", "index_interval_bytes", int, 4096, (0, INT32_MAX), NO_EFFECT,
+            broker_name="log.index.interval.bytes"),
+    Setting("topic", "leader_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
+            is_list=True),
+    Setting("topic", "local_retention_bytes", int, -2, (-2, INT64_MAX), NO_EFFECT,
+            broker_name="log.local.retention.bytes"),
+    Setting("topic", "local_retention_ms", int, -2, (-2, INT64_MAX), NO_EFFECT, broker_name="log.local.retention.ms"),
+    Setting("topic", "preallocate", bool, False, (), NO_EFFECT, broker_name="log.preallocate"),
     Setting("topic", "remote_log_copy_disable", bool, False, (), NO_EFFECT),
     Setting("topic", "remote_log_delete_on_disable", bool, False, (), NO_EFFECT),
-    Setting("topic", "segment_bytes", int, GIB, (MIB, INT32_MAX), NO_EFFECT),
-    Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT),
+    Setting("topic", "segment_bytes", int, GIB, (MIB, INT32_MAX), NO_EFFECT, broker_name="log.segment.bytes"),
+    Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT,
+            broker_name="log.index.size.max.bytes"),
     Setting("topic", "segment_jitter_ms", int, 0, (0, INT64_MAX), NO_EFFECT),
     Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX), NO_EFFECT),
-    Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT),
+    Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT,
+            broker_name="unclean.leader.election.enable"),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
@@ -341,6 +379,8 @@ _ROWS: Final = (
 SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
     {scope: MappingProxyType({row.name: row for row in _ROWS if row.scope == scope}) for scope in get_args(Scope)}
 )
+TOPIC_EXTENSIONS: Final = frozenset(name for name, row in SETTINGS["topic"].items() if row.is_extension)
+"""The topic settings that Kafka does not have."""
 
 
 class StoreSettings(TypedDict, total=False):

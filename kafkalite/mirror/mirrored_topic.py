@@ -30,6 +30,7 @@ from kafkalite import (
     TopicSettingsError,
     UnknownTopicError,
 )
+from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.mirror.destination import Destination, is_cluster
 from kafkalite.mirror.progress import Progress, RawTopic, checksum
 
@@ -37,11 +38,6 @@ log: Final = logging.getLogger("kafkalite.mirror")
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
-SYNCED_SETTINGS: Final = (
-    "cleanup_policy", "delete_retention_ms", "key_index", "max_compaction_lag_ms", "min_cleanable_dirty_ratio",
-    "min_compaction_lag_ms", "retention_bytes", "retention_ms",
-)  # fmt: skip
-"""The settings that decide which records a topic keeps. The others describe a cluster, or could refuse old records."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -167,7 +163,7 @@ class MirroredTopic:
             self.target.alter(partitions=count)
         changed = _changed(self.source.settings, self.destination.settings)
         if self._has_cluster:
-            changed.pop("key_index", None)
+            changed = {name: value for name, value in changed.items() if name not in TOPIC_EXTENSIONS}
         if changed:
             self.destination.alter(**changed)
         new = range(len(self.partitions), count)
@@ -262,7 +258,7 @@ def _changed(source: Mapping[str, Any], target: Mapping[str, Any]) -> dict[str, 
 
     A copy keeps the records' timestamps, including those of LogAppendTime, and may allow larger records.
     """
-    settings = {name: value for name, value in source.items() if name in target and name in SYNCED_SETTINGS}
+    settings = {name: value for name, value in source.items() if name in target and SETTINGS["topic"][name].is_mirrored}
     settings["message_timestamp_type"] = "CreateTime"
     settings["max_message_bytes"] = max(source["max_message_bytes"], target["max_message_bytes"])
     return {name: value for name, value in settings.items() if target[name] != value}

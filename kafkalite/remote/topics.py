@@ -115,6 +115,9 @@ class KafkaTopics:
     def validate(self, settings: Mapping[str, Any]) -> None:
         if settings.get("key_index"):
             raise unsupported("key_index=", "use topic.items(), or keep the topic in a kafkalite store or server")
+        for name in config.TOPIC_EXTENSIONS.intersection(settings):
+            if settings[name] != SETTINGS["topic"][name].default:
+                raise unsupported(f"{name}=", "keep the topic in a kafkalite store or server")
 
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another program has just created.
@@ -237,7 +240,7 @@ def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
     return {
         name.replace("_", "."): config.kafka_text(name, value)
         for name, value in settings.items()
-        if name != "key_index"
+        if name not in config.TOPIC_EXTENSIONS
     }
 
 

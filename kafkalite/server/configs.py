@@ -27,35 +27,6 @@ GROUP_SOURCE: Final = 8
 BOOLEAN, STRING, INT, SHORT, LONG, DOUBLE, LIST = range(1, 8)
 """Kafka's numbers for types."""
 
-BROKER_NAMES: Final = {
-    "cleanup_policy": "log.cleanup.policy",
-    "compression_gzip_level": "compression.gzip.level",
-    "compression_lz4_level": "compression.lz4.level",
-    "compression_type": "compression.type",
-    "compression_zstd_level": "compression.zstd.level",
-    "delete_retention_ms": "log.cleaner.delete.retention.ms",
-    "file_delete_delay_ms": "log.segment.delete.delay.ms",
-    "flush_messages": "log.flush.interval.messages",
-    "index_interval_bytes": "log.index.interval.bytes",
-    "local_retention_bytes": "log.local.retention.bytes",
-    "local_retention_ms": "log.local.retention.ms",
-    "max_compaction_lag_ms": "log.cleaner.max.compaction.lag.ms",
-    "max_decompressed_message_bytes": "max.decompressed.message.bytes",
-    "max_message_bytes": "message.max.bytes",
-    "message_timestamp_after_max_ms": "log.message.timestamp.after.max.ms",
-    "message_timestamp_before_max_ms": "log.message.timestamp.before.max.ms",
-    "message_timestamp_type": "log.message.timestamp.type",
-    "min_cleanable_dirty_ratio": "log.cleaner.min.cleanable.ratio",
-    "min_compaction_lag_ms": "log.cleaner.min.compaction.lag.ms",
-    "min_insync_replicas": "min.insync.replicas",
-    "preallocate": "log.preallocate",
-    "retention_bytes": "log.retention.bytes",
-    "retention_ms": "log.retention.ms",
-    "segment_bytes": "log.segment.bytes",
-    "segment_index_bytes": "log.index.size.max.bytes",
-    "unclean_leader_election_enable": "unclean.leader.election.enable",
-}
-"""The broker settings that are the defaults of topic settings."""
 _UNPREFIXED: Final = ("share_auto_offset_reset", "share_isolation_level", "share_renew_acknowledge_enable")
 """The group settings whose default is not a broker setting with the prefix `group.`."""
 _STORE_SETTINGS: Final = {
@@ -120,14 +91,14 @@ def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: 
 
 
 def of_topic(overrides: Mapping[str, Any]) -> list[Described]:
-    """Describe a topic's settings. Kafka has no `key.index`, so it is listed only where it is enabled."""
+    """Describe a topic's settings. One that Kafka lacks is listed only if it differs from its default."""
     found = []
     for name, row in SETTINGS["topic"].items():
-        if name == "key_index" and not overrides.get(name):
+        if row.is_extension and overrides.get(name, row.default) == row.default:
             continue
         synonyms = [_synonym(name, overrides[name], TOPIC_SOURCE)] if name in overrides else []
-        default = _synonym(BROKER_NAMES.get(name, name), row.default, DEFAULT_SOURCE)
-        if name in BROKER_NAMES:
+        default = _synonym(row.broker_name or name, row.default, DEFAULT_SOURCE)
+        if row.broker_name:
             synonyms.append(default)
         found.append(Described(_dotted(name), _type_of(row), row.meaning, synonyms, default))
     return found
@@ -157,10 +128,10 @@ def of_broker(number: int, call: Call) -> list[Described]:
         row = SETTINGS["store"][name]
         value = min(store[name], INT32_MAX) if kind == INT else store[name]
         found.append(Described(_dotted(name), kind, row.meaning, _static(name, value, row.default)))
-    for name, broker_name in BROKER_NAMES.items():
-        row = SETTINGS["topic"][name]
-        default = _synonym(broker_name, row.default, DEFAULT_SOURCE)
-        found.append(Described(broker_name, _type_of(row), row.meaning, [default]))
+    for _, row in sorted(SETTINGS["topic"].items()):
+        if row.broker_name:
+            default = _synonym(row.broker_name, row.default, DEFAULT_SOURCE)
+            found.append(Described(row.broker_name, _type_of(row), row.meaning, [default]))
     replicas = len(call.brokers.addresses)
     for name, kind, value in (
         ("broker.id", INT, number),
@@ -205,7 +176,7 @@ def _type_of(row: Setting) -> int:
     if row.type is int:
         return INT if row.valid[1] <= INT32_MAX else LONG
     kinds: Mapping[Any, int] = {bool: BOOLEAN, float: DOUBLE}
-    return LIST if row.name in config.LISTS else kinds.get(row.type, STRING)
+    return LIST if row.is_list else kinds.get(row.type, STRING)
 
 
 def _server_type(row: Setting) -> int:

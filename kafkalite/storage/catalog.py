@@ -51,11 +51,7 @@ MAX_PARTITIONS: Final = 1_000_000
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
-APPEND_RULES: Final = frozenset((
-    "flush_messages", "flush_ms", "message_timestamp_after_max_ms", "message_timestamp_before_max_ms",
-    "min_insync_replicas",
-))  # fmt: skip
-"""The settings that `append_rules` applies."""
+_APPEND_RULES: Final = frozenset(name for name, row in config.SETTINGS["topic"].items() if row.is_append_rule)
 _DEFAULTS: Final = config.defaults("topic")
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -108,7 +104,7 @@ class TopicState:
         self.is_unchosen: bool = value.get("unchosen", False)
         self.overrides: dict[str, Any] = value["settings"]
         self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)
-        self.has_append_rules = not APPEND_RULES.isdisjoint(self.overrides)
+        self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = _log_ids(self.extents)
 

@@ -45,7 +45,7 @@ LAYERS: Final = (
 
 APPLICATIONS: Final = "sql mirror console"
 """These packages use only `PUBLIC`."""
-PUBLIC: Final = (PACKAGE, "errors", "model", "formats")
+PUBLIC: Final = (PACKAGE, "errors", "model", "config", "formats")
 
 PLATFORMS: Final = {
     f"system.{name}": "the system calls of a platform" for name in ("linux", "darwin", "posix", "windows")

@@ -44,16 +44,7 @@ from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
 
-CLIENT_SETTINGS: Final = (
-    "cleanup_policy",
-    "compression_type",
-    "key_index",
-    "max_message_bytes",
-    "message_timestamp_type",
-    "retention_bytes",
-    "retention_ms",
-)
-"""The settings that a client needs to append, read and retry. It could infer them from the server's behavior anyway."""
+_PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]
 
 
 async def admin(request: AdminRequest, call: Call) -> AdminResponse:
@@ -96,7 +87,7 @@ def _described(topic: TopicState, call: Call) -> AdminResponse:
     description = TopicDescription(
         topic_id=topic.topic_id, created_ms=topic.created_ms, is_unchosen=topic.is_unchosen, layout=layout
     )  # fmt: skip
-    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else CLIENT_SETTINGS
+    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else _PUBLIC_SETTINGS
     return AdminResponse(topic=description, settings=_as_text(topic.settings, names))
 
 

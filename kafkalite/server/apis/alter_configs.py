@@ -5,7 +5,7 @@ The server's own settings can only be set when it starts.
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES
@@ -25,8 +25,6 @@ from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage import group_config
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
-OURS: Final = ("key_index",)
-"""Settings that Kafka does not have, so its clients do not name them."""
 
 
 class Change(NamedTuple):
@@ -123,15 +121,18 @@ def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
 
 
 def _parsed(scope: config.Scope, wanted: Alteration, overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the new value of each changed setting, or None for its default. Raises `ConfigError`."""
-    changes: dict[str, Any] = dict.fromkeys(overrides.keys() - OURS if wanted.is_complete else ())
+    """Return the new value of each changed setting, or None for its default. Raises `ConfigError`.
+
+    A complete alteration keeps the settings that Kafka lacks, because its clients do not name them.
+    """
+    changes: dict[str, Any] = dict.fromkeys(overrides.keys() - config.TOPIC_EXTENSIONS if wanted.is_complete else ())
     for name, operation, value in wanted.changes:
         row, text = configs.row_of(scope, name), value or ""
         if operation == DELETE:
             changes |= {} if row is None else {row.name: None}
             continue
         if operation != SET:
-            if row is None or row.name not in config.LISTS:
+            if row is None or not row.is_list:
                 raise ConfigError(f"cannot append to or subtract from {name!r}, which is not a list: set it instead")
             current, items = config.items(overrides.get(row.name, row.default)), config.items(text)
             text = ",".join(current + items if operation == APPEND else [one for one in current if one not in items])
