@@ -55,6 +55,11 @@ class Setting(NamedTuple):
     """Whether Kafka lacks it. Apache Kafka supports only its default, which a server does not describe."""
 
     @property
+    def has_effect(self) -> bool:
+        """False for a setting that exists only for Kafka's clients and tools."""
+        return self.meaning != NO_EFFECT
+
+    @property
     def type_name(self) -> str:
         """The type in words, such as "str or None"."""
         kinds = get_args(self.type) or (self.type,)
@@ -211,27 +216,6 @@ _ROWS: Final = (
     Setting("topic", "key_index", bool, False, (),
             "Whether to index the latest record of each key, for get(key) and expected_key_offset=.",
             is_public=True, is_mirrored=True, is_extension=True),
-    Setting("topic", "file_delete_delay_ms", int, 60_000, (0, INT64_MAX), NO_EFFECT,
-            broker_name="log.segment.delete.delay.ms"),
-    Setting("topic", "follower_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
-            is_list=True),
-    Setting("topic", "index_interval_bytes", int, 4096, (0, INT32_MAX), NO_EFFECT,
-            broker_name="log.index.interval.bytes"),
-    Setting("topic", "leader_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
-            is_list=True),
-    Setting("topic", "local_retention_bytes", int, -2, (-2, INT64_MAX), NO_EFFECT,
-            broker_name="log.local.retention.bytes"),
-    Setting("topic", "local_retention_ms", int, -2, (-2, INT64_MAX), NO_EFFECT, broker_name="log.local.retention.ms"),
-    Setting("topic", "preallocate", bool, False, (), NO_EFFECT, broker_name="log.preallocate"),
-    Setting("topic", "remote_log_copy_disable", bool, False, (), NO_EFFECT),
-    Setting("topic", "remote_log_delete_on_disable", bool, False, (), NO_EFFECT),
-    Setting("topic", "segment_bytes", int, GIB, (MIB, INT32_MAX), NO_EFFECT, broker_name="log.segment.bytes"),
-    Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT,
-            broker_name="log.index.size.max.bytes"),
-    Setting("topic", "segment_jitter_ms", int, 0, (0, INT64_MAX), NO_EFFECT),
-    Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX), NO_EFFECT),
-    Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT,
-            broker_name="unclean.leader.election.enable"),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
@@ -301,13 +285,6 @@ _ROWS: Final = (
             "Whether Kafka clients may renew their locks (KIP-1222)."),
     Setting("group_config", "share_session_timeout_ms", int, 45_000, (1, INT32_MAX),
             "How long a Kafka client in a share group may be silent before it is removed."),
-    Setting("group_config", "consumer_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
-    Setting("group_config", "share_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
-    Setting("group_config", "streams_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
-    Setting("group_config", "streams_heartbeat_interval_ms", int, 5000, (5000, 15_000), NO_EFFECT),
-    Setting("group_config", "streams_initial_rebalance_delay_ms", int, 3000, (0, INT32_MAX), NO_EFFECT),
-    Setting("group_config", "streams_num_standby_replicas", int, 0, (0, 2), NO_EFFECT),
-    Setting("group_config", "streams_session_timeout_ms", int, 45_000, (45_000, 60_000), NO_EFFECT),
     Setting("server", "auto_create_topics_enable", bool, True, (),
             "Whether a topic is created when a Kafka client first requests it."),
     Setting("server", "num_partitions", int, 1, (1, 1_000_000),
@@ -374,10 +351,44 @@ _ROWS: Final = (
     Setting("cluster", "socket_connection_setup_timeout_ms", int, 10_000, (1000, 2**31 - 1),
             "How long `connect` waits for the first response."),
 )
+_WITHOUT_EFFECT: Final = (
+    Setting("topic", "file_delete_delay_ms", int, 60_000, (0, INT64_MAX), NO_EFFECT,
+            broker_name="log.segment.delete.delay.ms"),
+    Setting("topic", "follower_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
+            is_list=True),
+    Setting("topic", "index_interval_bytes", int, 4096, (0, INT32_MAX), NO_EFFECT,
+            broker_name="log.index.interval.bytes"),
+    Setting("topic", "leader_replication_throttled_replicas", str, "", ("", "*", "0:1,1:2"), NO_EFFECT, _REPLICAS,
+            is_list=True),
+    Setting("topic", "local_retention_bytes", int, -2, (-2, INT64_MAX), NO_EFFECT,
+            broker_name="log.local.retention.bytes"),
+    Setting("topic", "local_retention_ms", int, -2, (-2, INT64_MAX), NO_EFFECT, broker_name="log.local.retention.ms"),
+    Setting("topic", "preallocate", bool, False, (), NO_EFFECT, broker_name="log.preallocate"),
+    Setting("topic", "remote_log_copy_disable", bool, False, (), NO_EFFECT),
+    Setting("topic", "remote_log_delete_on_disable", bool, False, (), NO_EFFECT),
+    Setting("topic", "segment_bytes", int, GIB, (MIB, INT32_MAX), NO_EFFECT, broker_name="log.segment.bytes"),
+    Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT,
+            broker_name="log.index.size.max.bytes"),
+    Setting("topic", "segment_jitter_ms", int, 0, (0, INT64_MAX), NO_EFFECT),
+    Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX), NO_EFFECT),
+    Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT,
+            broker_name="unclean.leader.election.enable"),
+    Setting("group_config", "consumer_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "share_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_heartbeat_interval_ms", int, 5000, (5000, 15_000), NO_EFFECT),
+    Setting("group_config", "streams_initial_rebalance_delay_ms", int, 3000, (0, INT32_MAX), NO_EFFECT),
+    Setting("group_config", "streams_num_standby_replicas", int, 0, (0, 2), NO_EFFECT),
+    Setting("group_config", "streams_session_timeout_ms", int, 45_000, (45_000, 60_000), NO_EFFECT),
+)
+"""Kafka's settings that are only validated, stored and described. They are accepted in `config=`, not as keywords."""
 # fmt: on
 
 SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
-    {scope: MappingProxyType({row.name: row for row in _ROWS if row.scope == scope}) for scope in get_args(Scope)}
+    {
+        scope: MappingProxyType({row.name: row for row in _ROWS + _WITHOUT_EFFECT if row.scope == scope})
+        for scope in get_args(Scope)
+    }
 )
 TOPIC_EXTENSIONS: Final = frozenset(name for name, row in SETTINGS["topic"].items() if row.is_extension)
 """The topic settings that Kafka does not have."""
@@ -419,20 +430,6 @@ class TopicSettings(TypedDict, total=False):
     min_insync_replicas: int
     flush_messages: int
     flush_ms: int
-    file_delete_delay_ms: int
-    index_interval_bytes: int
-    local_retention_bytes: int
-    local_retention_ms: int
-    segment_bytes: int
-    segment_index_bytes: int
-    segment_jitter_ms: int
-    segment_ms: int
-    follower_replication_throttled_replicas: str
-    leader_replication_throttled_replicas: str
-    preallocate: bool
-    remote_log_copy_disable: bool
-    remote_log_delete_on_disable: bool
-    unclean_leader_election_enable: bool
     remote_storage_enable: Literal[False]
 
 
@@ -533,7 +530,7 @@ def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | Non
     rows = SETTINGS[scope]
     checked: dict[str, Any] = {}
     for name, value in settings.items():
-        checked[name] = _row(rows, name, scope).check(value)
+        checked[name] = _keyword_row(rows, name, scope).check(value)
     for dotted, value in (config or {}).items():
         name = dotted.replace(".", "_")
         if name in checked:
@@ -546,6 +543,8 @@ def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None)
     """Check changes of a group's settings, as `given` does. None returns a setting to its default."""
     rows = SETTINGS["group_config"]
     changes: dict[str, Any] = {}
+    for name in settings:
+        _keyword_row(rows, name, "group_config")
     for shown, value in [*settings.items(), *(config or {}).items()]:
         row = _row(rows, shown.replace(".", "_"), "group_config", shown)
         if row.name in changes:
@@ -566,6 +565,13 @@ def without_login(address: str) -> str:
     if "=" in login:  # the "@" may be in the value of a parameter
         return f"{scheme}…"
     return scheme + "…@" * bool(login) + re.sub(r"(?s)([?#;&=\s]).+", r"\1…", hosts)
+
+
+def as_argument(scope: Scope, name: str, value: Any) -> str:
+    """Return the Python argument that sets a setting, for an error message."""
+    if SETTINGS[scope][name].has_effect:
+        return f"{name}={value!r}"
+    return f"config={{{name.replace('_', '.')!r}: {value!r}}}"
 
 
 def as_text(value: Any) -> str:
@@ -667,6 +673,16 @@ def check_assignor(strategy: object) -> None:
         raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
 
 
+def _keyword_row(rows: Mapping[str, Setting], name: str, scope: Scope) -> Setting:
+    row = _row(rows, name, scope)
+    if not row.has_effect:
+        raise ConfigError(
+            f"the {scope} setting {name}= has no effect in kafkalite: omit it, or pass it by its Kafka name, as "
+            f"config={{{name.replace('_', '.')!r}: …}}"
+        )
+    return row
+
+
 def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None = None) -> Setting:
     row = rows.get(name)
     if row is not None:
@@ -674,7 +690,8 @@ def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None
     from difflib import get_close_matches  # noqa: PLC0415  (slow to import, and only an error needs it)
 
     arguments = ("partitions",) if scope == "topic" and shown is None else ()
-    near = get_close_matches(name, [*rows, *arguments], n=1)
-    hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(rows))}"
+    names = [one.name for one in rows.values() if one.has_effect or shown is not None]
+    near = get_close_matches(name, [*names, *arguments], n=1)
+    hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(names))}"
     shown = re.sub(r"(?s)([\s:=]).+", r"\1…", shown or name)  # a value may be a password
     raise ConfigError(f"unknown {scope} setting {shown!r}: {hint}")

@@ -1034,7 +1034,7 @@ def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str
         if actual[name] != value:
             raise TopicSettingsError(
                 f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: omit it to use the current value, or "
-                f"change it with topic.alter({name}={value!r})"
+                f"change it with topic.alter({config_table.as_argument('topic', name, value)})"
             )
 
 

@@ -258,4 +258,4 @@ def _text(settings: Mapping[str, Any]) -> list[Setting]:
 def _parsed(scope: config.Scope, response: AdminResponse) -> dict[str, Any]:
     """Return the settings that this version knows."""
     known = config.defaults(scope)
-    return config.given(scope, {one.name: one.value for one in response.settings if one.name in known})
+    return config.given(scope, {}, {one.name: one.value for one in response.settings if one.name in known})

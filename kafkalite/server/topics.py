@@ -125,7 +125,7 @@ class ServedTopics:
         """Create a topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
         with self._creating:
             self.refuse_known(name)
-            self._store.topic(name, partitions=partitions, **settings)
+            self._store.topic(name, partitions=partitions, config=settings)
         return self._engine.topic(name)
 
     def refuse_known(self, name: str) -> None:

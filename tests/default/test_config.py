@@ -199,6 +199,16 @@ def test_every_row_is_complete_and_its_default_valid(row: config.Setting) -> Non
     assert SETTINGS[row.scope][row.name] is row
 
 
+def test_a_setting_without_effect_is_accepted_only_in_config() -> None:
+    for row in (row for row in ROWS if not row.has_effect):
+        dotted = row.name.replace("_", ".")
+        assert given(row.scope, {}, {dotted: row.default}) == {row.name: row.default}
+        assert f"config={{{dotted!r}: " in refusal(row.scope, {row.name: row.default})
+    assert config.group_changes({}, {"streams.num.standby.replicas": "1"}) == {"streams_num_standby_replicas": 1}
+    with pytest.raises(ConfigError, match="no effect"):
+        config.group_changes({"streams_num_standby_replicas": 1}, None)
+
+
 def test_the_tables_cannot_be_changed() -> None:
     with pytest.raises(TypeError):
         SETTINGS["store"] = {}  # type: ignore[index]
@@ -216,7 +226,7 @@ def test_the_tables_cannot_be_changed() -> None:
 )
 def test_the_typed_settings_are_the_tables_rows(scope: Scope, typed: type, apart: set[str]) -> None:
     hints = get_type_hints(typed)
-    assert set(hints) | apart == set(SETTINGS[scope])
+    assert set(hints) | apart == {name for name, row in SETTINGS[scope].items() if row.has_effect}
     for name, hint in hints.items():
         row = SETTINGS[scope][name]
         if hint in (int, float, bool, str):

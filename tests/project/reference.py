@@ -291,12 +291,25 @@ with kafkalite.connect("shop.klite", durability="interval", config={{"flush.inte
     ]
     for scope, rows in config.SETTINGS.items():
         cells = [
-            (f"`{row.name}`", row.type_name, f"`{row.default!r}`", _valid(row), row.meaning) for row in rows.values()
+            (f"`{row.name}`", row.type_name, f"`{row.default!r}`", _valid(row), row.meaning)
+            for row in rows.values()
+            if row.has_effect
         ]
         parts.append(
             f"## {scope.replace('_', ' ').capitalize()} settings\n\n{intros[scope]}\n\n"
             + table(("name", "type", "default", "valid", "meaning"), *cells)
         )
+    without_effect = [
+        (f"`{row.name.replace('_', '.')}`", scope.removesuffix("_config"), f"`{row.default!r}`", _valid(row))
+        for scope, rows in config.SETTINGS.items()
+        for row in rows.values()
+        if not row.has_effect
+    ]
+    parts.append(
+        "## Settings without effect\n\nThese are validated, stored and described for Kafka's clients and tools, and "
+        'have no effect in kafkalite. Pass them by their Kafka names, as in `config={"segment.ms": 60000}`. They are '
+        "not accepted as keyword arguments.\n\n" + table(("name", "of a", "default", "valid"), *without_effect)
+    )
     return "\n".join(parts)
 
 

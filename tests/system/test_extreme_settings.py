@@ -54,7 +54,7 @@ def test_a_setting_works_at_its_extreme(
             await sending
 
     with kafkalite.connect(tmp_path / "s.klite", durability="interval", **given["store"]) as store:
-        topic = store.topic("t", cleanup_policy="compact,delete", **given["topic"])
+        topic = store.topic("t", cleanup_policy="compact,delete", config=given["topic"])
         settings = given["producer"] | {"transactional_id": "id"}
         with allowed, store.producer(**settings) as producer, producer.transaction() as transaction:
             transaction.send_many(topic, [b"v", None], keys=[b"k", b"k"])

@@ -59,7 +59,7 @@ def _refuse(request: AdminRequest, _call: Call) -> None:
 
 
 def _settings(scope: config.Scope, request: AdminRequest) -> dict[str, Any]:
-    return config.given(scope, {one.name: one.value for one in request.settings})
+    return config.given(scope, {}, {one.name: one.value for one in request.settings})
 
 
 def _as_text(settings: Mapping[str, Any], names: Iterable[str]) -> list[Setting]:
@@ -119,7 +119,7 @@ def _alter_topic(request: AdminRequest, call: Call) -> AdminResponse:
         call.check("TOPIC", topic.name, "ALTER_CONFIGS")
     if partitions is not None:
         PartitionBudget(call.broker.topics).take(topic.missing(check_count(partitions)))
-    call.broker.store.topic(topic.name, create=False).alter(partitions=partitions, **_settings("topic", request))
+    call.broker.store.topic(topic.name, create=False).alter(partitions=partitions, config=_settings("topic", request))
     return _described(call.broker.engine.current(topic), call)
 
 

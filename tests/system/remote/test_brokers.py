@@ -105,7 +105,7 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
         list(pool.map(contextlib.ExitStack.enter_context, (stack, stack, last), brokers))  # each waits for a quorum
         store = stack.enter_context(kafkalite.connect(f"kafka://127.0.0.1:{ports[0]}"))
         until(lambda: len(store.brokers()) == 3)
-        topic = store.topic("t", partitions=4, max_message_bytes=9000, segment_ms=60_000)
+        topic = store.topic("t", partitions=4, max_message_bytes=9000, config={"segment.ms": 60_000})
         topic.append(b"old", partition=0, timestamp_ms=1000)
         topic.append(b"new", partition=0, timestamp_ms=3000)
         assert store.brokers() == described(online=3)
