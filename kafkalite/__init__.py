@@ -14,6 +14,7 @@ kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is
 import importlib
 from typing import TYPE_CHECKING, Any
 
+from kafkalite.api.admin import Admin
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.connect import connect
 from kafkalite.api.delivery import Delivery
@@ -113,6 +114,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Acl",
+    "Admin",
     "AuthenticationError",
     "Backoff",
     "BackupConflictError",

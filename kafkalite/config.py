@@ -467,7 +467,7 @@ class GroupSettings(TypedDict, total=False):
 
 
 class GroupConfigSettings(TypedDict, total=False):
-    """The settings that are stored for a group, accepted by `Store.alter_group`. None restores the default."""
+    """The settings that are stored for a group, accepted by `Admin.alter_group`. None restores the default."""
 
     consumer_heartbeat_interval_ms: int | None
     consumer_session_timeout_ms: int | None

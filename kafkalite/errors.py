@@ -306,7 +306,7 @@ class GroupNotFoundError(KafkaliteError, LookupError):
     """The consumer group does not exist: it has neither members nor offsets."""
 
     code = 69
-    fix = "Check the name; store.groups() lists all groups. A group is created when its first member joins."
+    fix = "Check the name; store.admin.groups() lists all groups. A group is created when its first member joins."
 
 
 class GroupNotEmptyError(KafkaliteError):

@@ -102,7 +102,11 @@ class StoreCollector(Collector):
             ClosedError: The store is closed.
         """
         with self._lock:
-            partitions, groups, stats = self._store.partition_stats(), self._store.groups(), self._store.stats()
+            partitions, groups, stats = (
+                self._store.admin.partition_stats(),
+                self._store.admin.groups(),
+                self._store.admin.stats(),
+            )
         families = {
             name: kind(name, description, labels=labels.split())
             for name, (kind, description, labels) in FAMILIES.items()

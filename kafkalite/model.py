@@ -95,7 +95,7 @@ class GroupMetadata(NamedTuple):
 
 
 class GroupMember(NamedTuple):
-    """A member of a group, as described by `Store.groups`.
+    """A member of a group, as described by `Admin.groups`.
 
     Attributes:
         member_id: The member's id in the group.
@@ -147,7 +147,7 @@ class GroupPartition(NamedTuple):
 
 
 class GroupInfo(NamedTuple):
-    """A snapshot of a group, returned by `Store.groups`.
+    """A snapshot of a group, returned by `Admin.groups`.
 
     Attributes:
         group_id: The group id.
@@ -175,7 +175,7 @@ class GroupInfo(NamedTuple):
 
 
 class BrokerInfo(NamedTuple):
-    """A broker of a cluster, or a host of a replicated store, as `Store.brokers` describes it.
+    """A broker of a cluster, or a host of a replicated store, as `Admin.brokers` describes it.
 
     Attributes:
         node_id: The broker's id. The hosts of a replicated store are numbered from 1, in the order of their names.

@@ -119,7 +119,7 @@ def test_late_and_repeated_jobs_change_nothing(client: httpx2.Client, store: kaf
     jobs = [Job(action="expire", order_id=order_id), Job(action="ship", order_id=order_id)]
     store.topic("jobs", value=Job).append_many(jobs)
     wait_for(client, order_id, "shipped")
-    wait_until(lambda: store.groups("workers")[0].lag == 0)
+    wait_until(lambda: store.admin.groups("workers")[0].lag == 0)
     assert history(store, order_id) == ["placed", "paid", "shipped"]
 
 

@@ -14,6 +14,7 @@ record that it was reading, and aborts its open transaction. Errors, records, se
 `kafkalite`.
 """
 
+from kafkalite.aio.admin import Admin
 from kafkalite.aio.connecting import Connecting, connect
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
@@ -25,6 +26,7 @@ from kafkalite.aio.topic import Topic
 from kafkalite.aio.transaction import Transaction
 
 __all__ = [
+    "Admin",
     "BatchIterator",
     "Connecting",
     "ConsumerGroup",

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
+from kafkalite.aio.admin import Admin
 from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.context import Context
@@ -83,6 +84,11 @@ class Store:
     def location(self) -> str:
         """The store's path or URL."""
         return self._sync.location
+
+    @property
+    def admin(self) -> Admin:
+        """The administration of this store: users, ACLs, groups, brokers and statistics."""
+        return Admin(self._context)
 
     def __repr__(self) -> str:
         return f"<aio.Store {self.location!r}{', closed' if self._context.is_closed else ''}>"
@@ -238,16 +244,6 @@ class Store:
     topics = in_thread(sync.Store.topics)
     delete_topic = in_thread(sync.Store.delete_topic)
 
-    # Users
-
-    users = in_thread(sync.Store.users)
-    add_user = in_thread(sync.Store.add_user)
-    delete_user = in_thread(sync.Store.delete_user)
-    acls = in_thread(sync.Store.acls)
-    add_acls = in_thread(sync.Store.add_acls)
-    delete_acls = in_thread(sync.Store.delete_acls)
-    clear_acls = in_thread(sync.Store.clear_acls)
-
     # Reading
 
     def read(
@@ -368,12 +364,6 @@ class Store:
         return transaction
 
     # Groups
-
-    groups = in_thread(sync.Store.groups)
-    alter_offsets = in_thread(sync.Store.alter_offsets)
-    group_settings = in_thread(sync.Store.group_settings)
-    alter_group = in_thread(sync.Store.alter_group)
-    delete_group = in_thread(sync.Store.delete_group)
 
     @overload
     def consumer_group(
@@ -590,31 +580,8 @@ class Store:
         self._context.use()
         return self._context.backend.admin.settings(may_block=False)
 
-    @property
-    def cluster_id(self) -> str:
-        """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
-        self._context.use()
-        return self._sync.cluster_id
-
     ping = in_thread(sync.Store.ping, CHORES)
-
-    async def copy_permissions(self, source: "Store") -> None:
-        """Set the mode, group and owner of this store's files to those of another store.
-
-        Call this before copying records, so that the copy is no more accessible than the original.
-
-        Canceling the task does not stop the operation.
-
-        Args:
-            source: The store to match. Nothing happens unless both stores are files or directories.
-        """
-        self._context.use()
-        await self._context.threads.call(lambda: self._sync.copy_permissions(source._sync), pool=CHORES)
-
-    partition_stats = in_thread(sync.Store.partition_stats, CHORES)
     flush = in_thread(sync.Store.flush)
-    stats = in_thread(sync.Store.stats, CHORES)
-    brokers = in_thread(sync.Store.brokers, CHORES)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
         """Verify the whole journal and compare the index with it. Other processes may keep writing.

@@ -209,7 +209,7 @@ def _read_offsets(letters: RawTopic, offsets: Mapping[int, set[int]]) -> Iterato
 def _positions(store: Store, topic: RawTopic) -> dict[int, int]:
     """Return where the group of `resend` continues in each partition of a topic."""
     try:
-        progress = store.groups(f"resend-{topic.name}")[0].partitions
+        progress = store.admin.groups(f"resend-{topic.name}")[0].partitions
     except GroupNotFoundError:
         progress = ()
     committed = {one.partition: one.committed or 0 for one in progress if one.topic == topic.name}

@@ -81,9 +81,9 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
         for operation in _operations(operations, resource[0], is_chosen=not chosen["everything"])
     ]
     with open_store(store, write=True) as opened:
-        is_first, users = _is_restricted(opened) is False, opened.users()
-        known = {one.principal for one in (*opened.acls(), *wanted)}
-        opened.add_acls(*wanted)  # last, because it may revoke this user's own access
+        is_first, users = _is_restricted(opened) is False, opened.admin.users()
+        known = {one.principal for one in (*opened.admin.acls(), *wanted)}
+        opened.admin.add_acls(*wanted)  # last, because it may revoke this user's own access
         others = [name for name in users if f"User:{name}" not in known]
     output.note(f"{output.plural(len(wanted), 'ACL')} added")
     if user not in (*users, "*", "ANONYMOUS"):
@@ -99,7 +99,7 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
 def list_(store: str, *, as_json: bool) -> None:
     """List what users may do."""
     with open_store(store) as opened:
-        acls, is_limited = opened.acls(), _is_restricted(opened)
+        acls, is_limited = opened.admin.acls(), _is_restricted(opened)
     if as_json:
         for one in acls:
             output.print_json(one._asdict())
@@ -136,7 +136,7 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
     with open_store(store, write=True) as opened:
         named = [
             one
-            for one in opened.acls()
+            for one in opened.admin.acls()
             if one.principal == f"User:{user}"
             and (not resources or (one.resource_type, one.resource_name, one.pattern_type) in resources)
             and (not wanted or one.operation in wanted)
@@ -147,8 +147,8 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
         bans = f"; DENY rules left: {left} (--deny deletes them)" if left else ""
         if not found:
             raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{bans}")
-        is_last = len(found) == len(opened.acls()) and _is_restricted(opened)
-        opened.delete_acls(*found)
+        is_last = len(found) == len(opened.admin.acls()) and _is_restricted(opened)
+        opened.admin.delete_acls(*found)
     output.note(f"{output.plural(len(found), 'ACL')} deleted{bans}")
     if is_last:
         output.note(f"without any ACL, {NOTHING}")
@@ -159,7 +159,7 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
 def clear(store: str) -> None:
     """Delete all ACLs, and let every user do everything again."""
     with open_store(store, write=True) as opened:
-        opened.clear_acls()
+        opened.admin.clear_acls()
     output.note("every user may do everything")
 
 

@@ -40,7 +40,7 @@ def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkali
     """Return the partitions of these topics, with record counts where they are affordable."""
     if not names:
         return []
-    if not is_url(opened.location) and opened.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
+    if not is_url(opened.location) and opened.admin.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
         found = [
             kafkalite.PartitionStats(name, number, *bounds)
             for name in names
@@ -49,7 +49,9 @@ def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkali
         if total(found).offsets > MAX_BATCHES:
             return found
     wanted = set(names)
-    return [one for one in opened.partition_stats(*(names if len(names) <= MAX_NAMES else ())) if one.topic in wanted]
+    return [
+        one for one in opened.admin.partition_stats(*(names if len(names) <= MAX_NAMES else ())) if one.topic in wanted
+    ]
 
 
 def total(partitions: Iterable[kafkalite.PartitionStats]) -> Count:

@@ -31,7 +31,7 @@ def complete_group(ctx: click.Context, _: click.Parameter, incomplete: str) -> l
         return []
     try:
         with open_store(store) as opened:
-            names = [one.group_id for one in opened.groups()]
+            names = [one.group_id for one in opened.admin.groups()]
     except (kafkalite.KafkaliteError, CommandFailedError):
         return []
     return [CompletionItem(name) for name in names if name.startswith(incomplete)]
@@ -51,7 +51,7 @@ def group() -> None:
 def list_(store: str, *, as_json: bool) -> None:
     """List the groups of a store: type, state, members and lag."""
     with open_store(store) as opened:
-        found = opened.groups()
+        found = opened.admin.groups()
     if as_json:
         for one in found:
             facts = {"group": one.group_id, "type": one.type, "state": one.state}
@@ -79,10 +79,10 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
     """
     failed = 0
     with open_store(store) as opened:
-        listed = {} if names else {one.group_id: one for one in opened.groups()}
+        listed = {} if names else {one.group_id: one for one in opened.admin.groups()}
         for name in dict.fromkeys(names or listed):
             try:
-                found = listed.get(name) or opened.groups(name)[0]
+                found = listed.get(name) or opened.admin.groups(name)[0]
             except kafkalite.KafkaliteError as error:
                 show_error(error)
                 failed += 1
@@ -185,7 +185,7 @@ def seek(
             offsets = offsets_at(get_topic(opened, topic), position, partitions)
             found |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
         if not dry_run:
-            opened.alter_offsets(name, found)
+            opened.admin.alter_offsets(name, found)
     rows = [(one.topic, str(one.partition), known.get(one), offset) for one, offset in sorted(found.items())]
     if as_json:
         for topic, partition, before, offset in rows:
@@ -199,7 +199,7 @@ def _known_offsets(
     opened: kafkalite.Store, name: str, *, must_exist: bool
 ) -> Mapping[kafkalite.TopicPartition, int | None]:
     try:
-        (info,) = opened.groups(name)
+        (info,) = opened.admin.groups(name)
     except LookupError:
         if must_exist:
             raise
@@ -226,8 +226,8 @@ def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[s
     changes = {**settings, **dict.fromkeys(reset)}
     with open_store(store, write=bool(changes)) as opened:
         if changes:
-            opened.alter_group(name, config=changes)
-        found = dict(sorted(opened.group_settings(name).items()))
+            opened.admin.alter_group(name, config=changes)
+        found = dict(sorted(opened.admin.group_settings(name).items()))
     if as_json:
         output.print_json({"group": name, "settings": found})
     elif found:
@@ -254,7 +254,7 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
             done = "deleted"
             try:
                 if yes or not is_interactive() or click.confirm(question, err=True):
-                    opened.delete_group(name)
+                    opened.admin.delete_group(name)
                 else:
                     done = "kept"
             except kafkalite.KafkaliteError as error:

@@ -59,11 +59,11 @@ def info(store: str, *, as_json: bool) -> None:
 def _show_remote(store: str, *, as_json: bool) -> None:
     settings, stats = None, None
     with open_store(store) as opened:
-        cluster_id, partitions = opened.cluster_id, opened.partition_stats()
+        cluster_id, partitions = opened.admin.cluster_id, opened.admin.partition_stats()
         with contextlib.suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
             settings = dict(opened.settings)
         with contextlib.suppress(kafkalite.StorePermissionError):
-            stats = opened.stats()
+            stats = opened.admin.stats()
     topics = counts.by_topic(partitions)
     if as_json:
         found = {"store": store, "cluster_id": cluster_id, "settings": settings, "stats": stats and stats.as_dict()}

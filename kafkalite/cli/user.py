@@ -35,8 +35,8 @@ def add(store: str, name: str) -> None:
     line of standard input.
     """
     with connect(store) as opened:
-        is_new = name not in opened.users()
-        opened.add_user(name, _password(name))
+        is_new = name not in opened.admin.users()
+        opened.admin.add_user(name, _password(name))
     output.note(f"user {name} added" if is_new else f"user {name} has a new password")
 
 
@@ -59,7 +59,7 @@ def _password(name: str) -> str:
 def list_(store: str, *, as_json: bool) -> None:
     """List the names of users."""
     with open_store(store) as opened:
-        names = opened.users()
+        names = opened.admin.users()
     for name in names:
         if as_json:
             output.print_json({"user": name})
@@ -75,5 +75,5 @@ def list_(store: str, *, as_json: bool) -> None:
 def delete(store: str, name: str) -> None:
     """Delete a user. Clients that are already logged in stay connected."""
     with open_store(store, write=True) as opened:
-        opened.delete_user(name)
+        opened.admin.delete_user(name)
     output.note(f"user {name} deleted")

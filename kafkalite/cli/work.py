@@ -279,7 +279,7 @@ class _View:
         rate = (handled - self._handled) / max(now - self._at, 1e-9)
         self._at, self._handled = now, handled
         try:
-            lag = output.count(self._opened.groups(self._group)[0].lag)
+            lag = output.count(self._opened.admin.groups(self._group)[0].lag)
         except kafkalite.KafkaliteError:  # the store is busy, or no worker has joined yet: the next line tries again
             lag = "?"
         text = f"{output.count(handled)} handled, {output.count(round(rate))}/s, lag {lag}"

@@ -43,16 +43,16 @@ class Sampler:
     def sample(self, time: float) -> Sample:
         """Return the current state. `time` is the caller's clock, in seconds."""
         topics = {}
-        for name, partitions in groupby(self._store.partition_stats(), lambda one: one.topic):
+        for name, partitions in groupby(self._store.admin.partition_stats(), lambda one: one.topic):
             _, numbers, *columns = zip(*partitions, strict=True)
             sums: list[Any] = [_sum(column) for column in columns]
             topics[name] = TopicTotals(len(numbers), *sums)
-        groups = {one.group_id: one for one in self._store.groups()}
+        groups = {one.group_id: one for one in self._store.admin.groups()}
         return Sample(time, self._stats(), topics, groups)
 
     def _stats(self) -> kafkalite.Stats | None:
         try:
-            stats = self._store.stats() if self._has_journal else None
+            stats = self._store.admin.stats() if self._has_journal else None
         except kafkalite.StorePermissionError:
             return None
         self._has_journal = stats is not None and stats.journal_bytes is not None

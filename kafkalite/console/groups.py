@@ -50,7 +50,7 @@ class Groups:
 
     def group(self, group: str) -> Row:
         """Describe a group."""
-        (info,) = self._store.groups(group)
+        (info,) = self._store.admin.groups(group)
         topics = sorted({one.topic for one in info.partitions})
         return {
             "state": info.state, "type": info.type, "assignor": info.assignor, "members": len(info.members),
@@ -60,7 +60,7 @@ class Groups:
 
     def members(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a group's members."""
-        (info,) = self._store.groups(group)
+        (info,) = self._store.admin.groups(group)
         return listing.page_of(
             {"member": one.member_id, "client": one.client_id, "host": one.host, "partitions": len(one.partitions)}
             for one in info.members
@@ -68,7 +68,7 @@ class Groups:
 
     def offsets(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a group's progress in each partition."""
-        (info,) = self._store.groups(group)
+        (info,) = self._store.admin.groups(group)
         rows = (one._asdict() | {"lag": _lag(one), "metadata": None} for one in info.partitions)
         return listing.page_of(rows, "topic") | {"type": info.type}
 
@@ -81,7 +81,7 @@ class Groups:
         partition: int | None = None,
     ) -> list[Row]:
         """Return the new offset of each selected partition. One that is out of range becomes the nearest valid one."""
-        (info,) = self._store.groups(group)
+        (info,) = self._store.admin.groups(group)
         by_topic = defaultdict(list)
         for one in info.partitions:
             if topic in (None, one.topic) and partition in (None, one.partition):
@@ -111,18 +111,18 @@ class Groups:
         """Apply a preview, unless the group has committed other offsets since."""
         for name, topic_id in {(one.topic, one.topic_id) for one in changes}:
             open_topic(self._store, name, topic_id)
-        (info,) = self._store.groups(group)
+        (info,) = self._store.admin.groups(group)
         committed = {(one.topic, one.partition): one.committed for one in info.partitions}
         if not info.members and any(committed.get((one.topic, one.partition)) != one.committed for one in changes):
             raise ValueError(f"the offsets of group {group!r} have changed since the preview: preview the reset again")
         offsets = {kafkalite.TopicPartition(one.topic, one.partition): one.offset for one in changes}
-        self._store.alter_offsets(group, offsets)
+        self._store.admin.alter_offsets(group, offsets)
 
     def delete_group(self, group: str, topics: list[str]) -> None:
         """Delete a group that has no members, if it still reads the topics that the user saw."""
         if self.group(group)["topics"] != topics:
             raise ValueError(f"group {group!r} now reads other topics: cancel, and check it before you delete it")
-        self._store.delete_group(group)
+        self._store.admin.delete_group(group)
 
 
 def lag_of(group: kafkalite.GroupInfo, topic: str) -> int | None:

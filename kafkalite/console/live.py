@@ -114,7 +114,7 @@ class Live:
 
     def brokers(self) -> list[Row]:
         """Return the brokers. They are not part of a sample, which fails while a replicated store has no leader."""
-        return [one._asdict() for one in self._store.brokers()]
+        return [one._asdict() for one in self._store.admin.brokers()]
 
     def _run(self) -> None:
         sampler = Sampler(self._store)

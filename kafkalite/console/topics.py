@@ -62,7 +62,7 @@ class Topics:
 
     def partitions(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a topic's partitions with their offsets and sizes."""
-        partitions = self._store.partition_stats(topic)
+        partitions = self._store.admin.partition_stats(topic)
         counts = [one.records for one in partitions]
         totals = {
             "records": None if None in counts else sum(filter(None, counts)),

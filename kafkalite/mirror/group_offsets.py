@@ -27,7 +27,7 @@ class GroupOffsets:
 
     def committed(self) -> Committed:
         """Return the offsets that groups have committed in the source."""
-        return _committed(self._source.groups())
+        return _committed(self._source.admin.groups())
 
     def sync(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
         """Commit the translated offsets in the target."""
@@ -38,7 +38,7 @@ class GroupOffsets:
         }
         if not changed:
             return
-        groups = self._target.groups()
+        groups = self._target.admin.groups()
         in_target = _committed(groups)
         active = {group.group_id for group in groups if group.members}
         for group_id, offsets in changed.items():
@@ -79,7 +79,7 @@ class GroupOffsets:
                 updates[topic_partition] = translated
         if updates:
             try:
-                self._target.alter_offsets(group_id, updates)
+                self._target.admin.alter_offsets(group_id, updates)
             except (GroupNotEmptyError, OffsetOutOfRangeError):  # the latter after an open transaction in the target
                 return
             written |= updates

@@ -135,7 +135,7 @@ class Mirror:
                         target = stack.enter_context(connect(self._target, create=False, config=target_config))
                     except StoreNotFoundError:
                         target = stack.enter_context(connect(self._target, config=target_config))
-                        target.copy_permissions(source)
+                        target.admin.copy_permissions(source)
                     session = Session(source, target, self._is_selected, self._report)
                     has_started = True
                     session.run(self._stop, until)
@@ -171,13 +171,13 @@ class Session:
     def __init__(
         self, source: Store, target: Store, is_selected: Callable[[str], bool], report: Callable[[int, int], object]
     ) -> None:
-        if source.cluster_id == target.cluster_id:
+        if source.admin.cluster_id == target.admin.cluster_id:
             raise ConfigError("the source and the target are the same store, or one is a backup of the other")
         self._source = source
         self._target = target
         self._is_selected = is_selected
         self._report = report
-        identity = f"kafkalite-mirror-{source.cluster_id}"
+        identity = f"kafkalite-mirror-{source.admin.cluster_id}"
         self._producer = target.producer(transactional_id=identity, compression_type="zstd")
         # From now on an earlier mirror cannot commit, so its progress can be read.
         self._progress_topic = target.topic(TOPIC, cleanup_policy="compact")
@@ -240,7 +240,7 @@ class Session:
         if TOPIC not in self._source.topics():
             return
         for topic_partition, progress in read_progress(self._source.topic(TOPIC, create=False)).progress.items():
-            if topic_partition.topic in names and progress.source_id == self._target.cluster_id:
+            if topic_partition.topic in names and progress.source_id == self._target.admin.cluster_id:
                 raise TopicSettingsError(
                     f"topic {topic_partition.topic!r} of the source is mirrored from the target, and would be copied "
                     "in a loop: exclude the topic, or mirror it into a new store"

@@ -50,7 +50,7 @@ class MirroredTopic:
         self.target = destination.topic
         self.destination = destination
         self.partitions: list[Progress] = []
-        self._source_id = source.cluster_id
+        self._source_id = source.admin.cluster_id
         self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
         self._has_cluster = destination.is_cluster or is_cluster(source)
         self._high_watermarks: Mapping[int, int] = {}

@@ -195,7 +195,7 @@ class KafkaAdmin:
     def delete_user(self, name: str) -> None:
         found = self._credentials().get(name)
         if found is None:
-            raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.users() lists the names")
+            raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.admin.users() lists the names")
         mechanisms = [info.mechanism for info in found.scram_credential_infos]
         self._alter_user(name, [kafka.UserScramCredentialDeletion(name, mechanism) for mechanism in mechanisms])
         self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")

@@ -382,7 +382,7 @@ class Host:
                 f"{self.path} has durability={durability!r}, and a replicated store needs 'commit': "
                 "store.alter(durability='commit') changes it"
             )
-        if self._is_reached and not self._is_insecure and not store.users():
+        if self._is_reached and not self._is_insecure and not store.admin.users():
             raise ConfigError(
                 f"other machines can reach this host, but {self.path} has no user who could log in. Add one before "
                 f"the first start, with `kafkalite user add {self.path} NAME`, or allow unrestricted access with "

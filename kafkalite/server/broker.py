@@ -72,7 +72,7 @@ class Broker:
         """The other brokers, if the store is replicated."""
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
-        self.cluster_id = store.cluster_id
+        self.cluster_id = store.admin.cluster_id
         self.watch.enter()
 
     @property

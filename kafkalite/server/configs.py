@@ -155,7 +155,7 @@ def of_broker(number: int, call: Call) -> list[Described]:
 
 def _security_protocol(call: Call) -> str:
     has_tls = call.stream.transport.get_extra_info("ssl_object") is not None
-    return ("SASL_" if call.broker.store.users() else "") + ("SSL" if has_tls else "PLAINTEXT")
+    return ("SASL_" if call.broker.store.admin.users() else "") + ("SSL" if has_tls else "PLAINTEXT")
 
 
 def _static(name: str, value: Any, default: Any) -> list[Synonym]:

@@ -53,8 +53,8 @@ def serve(
 ) -> "Server":
     """Serve a store to Kafka clients from a background thread: `with kafkalite.serve("shop.klite") as server:`.
 
-    If the store has users (`Store.add_user`), clients must authenticate with SASL PLAIN, SCRAM-SHA-256 or
-    SCRAM-SHA-512. Every user has full access until ACLs are added (`Store.add_acls`).
+    If the store has users (`Admin.add_user`), clients must authenticate with SASL PLAIN, SCRAM-SHA-256 or
+    SCRAM-SHA-512. Every user has full access until ACLs are added (`Admin.add_acls`).
 
     Args:
         store: An open local store, or a path for `connect`. A store that is opened here is closed with the server.
@@ -126,7 +126,7 @@ class Server:
         self._tls = tls
         self._cluster = cluster
         self._on_start = on_start
-        listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.users()), insecure=insecure)
+        listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.admin.users()), insecure=insecure)
         self.host, self.port = listening.getsockname()[:2]
         started: Future[None] = Future()
         self._thread = threading.Thread(

@@ -383,6 +383,6 @@ def _drop_query(store: Store, name: str) -> bool:
 
 def _delete_progress(store: Store, definition: Definition) -> None:
     with suppress(GroupNotFoundError):
-        store.delete_group(definition.group_id)
+        store.admin.delete_group(definition.group_id)
     with suppress(UnknownTopicError):
         store.delete_topic(definition.state_topic)

@@ -90,7 +90,7 @@ class Compiled:
 def committed_offsets(store: Store, definition: Definition) -> list[GroupPartition]:
     """Return the partitions of the source for which the query's group has an offset."""
     try:
-        (group,) = store.groups(definition.group_id)
+        (group,) = store.admin.groups(definition.group_id)
     except GroupNotFoundError:
         return []
     return [one for one in group.partitions if one.topic == definition.sources[0] and one.committed is not None]

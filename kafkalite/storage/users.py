@@ -102,7 +102,7 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
         found = _read(snapshot.lmdb_transaction, name)
         wanted = dict.fromkeys(found) if changes is None else dict(changes)
         if not wanted or any(each is None and mechanism not in found for mechanism, each in wanted.items()):
-            raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.users() lists the names")
+            raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.admin.users() lists the names")
         kept = {mechanism: each for mechanism, each in (found | wanted).items() if each is not None}
         return [Append(CATALOG_LOG, catalog.batch_of([(("user", name), kept or None)]))]
 

@@ -25,10 +25,10 @@ def test_one_topic_and_one_group_are_described_without_a_scan(
         assert len(group.poll(timeout=0)) == len(queue.poll(timeout=0)) == 1
         with monkeypatch.context() as patch:
             patch.setattr(index, "rows", recorded)
-            assert [one.records for one in store.partition_stats("t")] == [0, 1]
-            assert [len(one.members[0].partitions) for one in store.groups("readers", "workers")] == [2, 2]
+            assert [one.records for one in store.admin.partition_stats("t")] == [0, 1]
+            assert [len(one.members[0].partitions) for one in store.admin.groups("readers", "workers")] == [2, 2]
             assert index.TOPICS not in scanned
-            store.partition_stats()
+            store.admin.partition_stats()
             assert index.TOPICS in scanned
 
 
@@ -36,7 +36,7 @@ def test_partition_stats_follow_the_catalog_whether_or_not_topics_are_named(open
     store = open_store(":memory:")
 
     def ends(*names: str) -> list[tuple[str, int]]:
-        return [(one.topic, one.end_offset) for one in store.partition_stats(*names)]
+        return [(one.topic, one.end_offset) for one in store.admin.partition_stats(*names)]
 
     store.topic("b").append(b"x")
     store.topic("a")

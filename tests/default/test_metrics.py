@@ -26,7 +26,7 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     orders = store.topic("orders", partitions=2)
     orders.append_many([b"a", b"b"], partition=0)
     orders.append(b"c", partition=1)
-    store.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
+    store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
     Uploader(store, (tmp_path / "bucket").as_uri()).sync()
     found = CollectorRegistry()
     found.register(StoreCollector(store))

@@ -90,7 +90,7 @@ def long(open_store: OpenStore, path: Path) -> tuple[Store, Callable[[], None]]:
 @pytest.mark.parametrize("reset", ["earliest", "latest", "error"])
 def test_an_overtaken_group_follows_auto_offset_reset(long: Any, reset: Any) -> None:
     store, overtake = long
-    store.alter_offsets("g", {FIRST: 0})
+    store.admin.alter_offsets("g", {FIRST: 0})
     with store.consumer_group("g", "t", auto_offset_reset=reset) as group:
         group.poll()
         overtake()

@@ -15,7 +15,16 @@ from typing import Any
 
 from kafkalite import aio
 
-CLASSES = aio.Store, aio.Topic, aio.Producer, aio.Transaction, aio.ConsumerGroup, aio.ShareGroup, aio.QueryResult
+CLASSES = (
+    aio.Admin,
+    aio.Store,
+    aio.Topic,
+    aio.Producer,
+    aio.Transaction,
+    aio.ConsumerGroup,
+    aio.ShareGroup,
+    aio.QueryResult,
+)
 LINGER_SECONDS = 0.2
 
 

@@ -58,6 +58,7 @@ KAFKA_NAMES = {
 SECTIONS = (
     ("Opening a store", ("connect", "Store")),
     ("Topics", ("Topic",)),
+    ("Administration", ("Admin", "Acl", "GroupInfo", "GroupMember", "GroupPartition", "BrokerInfo")),
     ("Producing", ("Producer", "Delivery", "RecordMetadata")),
     ("Transactions", ("Transaction",)),
     ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
@@ -260,7 +261,7 @@ def settings_page() -> str:
         "topic": "Pass these to `Store.topic` or `Topic.alter`. They are stored with the topic.",
         "producer": "Pass these to `Store.producer`. They apply only to that producer.",
         "group": "Pass these to `Store.consumer_group`. They apply only to that member.",
-        "group_config": "Set these on a group with `Store.alter_group`, `kafkalite group config`, or any Kafka admin "
+        "group_config": "Set these on a group with `Admin.alter_group`, `kafkalite group config`, or any Kafka admin "
         "client. A server checks them against its `group_*_min_*` and `group_*_max_*` settings; a change to the "
         "file is checked only against the ranges below. "
         "They are stored, and override the server's `group_*` settings for Kafka clients. kafkalite's own "

@@ -19,7 +19,7 @@ from kafkalite import aio
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "kafkalite"
 SOURCES = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
-PUBLIC_CLASSES = ("Store", "Topic", "Producer", "Transaction", "ConsumerGroup", "ShareGroup", "QueryResult")
+PUBLIC_CLASSES = ("Store", "Admin", "Topic", "Producer", "Transaction", "ConsumerGroup", "ShareGroup", "QueryResult")
 OPTIONAL = (
     "remote",
     "server",

@@ -70,7 +70,7 @@ def test_a_setting_works_at_its_extreme(
                 assert produce(client, "t", sent(b"v", keys=[b"k"])).error_code == 0
                 assert fetch(client, "t", 0).error_code == 0
         assert store.compact().problems == ()
-        assert store.groups()
+        assert store.admin.groups()
         assert store.check().ok
         assert background._background.finish(60), "the background thread has died"
     assert not caplog.records

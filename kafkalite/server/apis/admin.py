@@ -142,7 +142,7 @@ def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
     for group_id in request.group_ids:
         call.check("GROUP", group_id)
     if request.group_ids:
-        groups = call.broker.store.groups(*dict.fromkeys(request.group_ids))
+        groups = call.broker.store.admin.groups(*dict.fromkeys(request.group_ids))
     else:
         groups = list_groups(call.broker.engine, partial(call.allows, "GROUP"))
     is_visible = cache(partial(call.allows, "TOPIC"))
@@ -183,12 +183,12 @@ def _alter_offsets(request: AdminRequest, call: Call) -> None:
     for name in {one.topic for one in request.offsets}:
         call.check("TOPIC", name, "READ")
     offsets = {TopicPartition(one.topic, one.partition): one.offset for one in request.offsets}
-    call.broker.store.alter_offsets(request.name, offsets)
+    call.broker.store.admin.alter_offsets(request.name, offsets)
 
 
 def _delete_group(request: AdminRequest, call: Call) -> None:
     call.check("GROUP", request.name, "DELETE")
-    call.broker.store.delete_group(request.name)
+    call.broker.store.admin.delete_group(request.name)
 
 
 # The store
@@ -213,7 +213,7 @@ def _flush(_request: AdminRequest, call: Call) -> None:
 
 def _clear_acls(_request: AdminRequest, call: Call) -> None:
     call.check("CLUSTER", operation="ALTER")
-    call.broker.store.clear_acls()
+    call.broker.store.admin.clear_acls()
 
 
 def _describe_access(request: AdminRequest, call: Call) -> AdminResponse:

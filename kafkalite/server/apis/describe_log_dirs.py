@@ -26,7 +26,7 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> Desc
 def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=REFUSALS["CLUSTER"], results=())
-    found = call.broker.store.partition_stats()
+    found = call.broker.store.admin.partition_stats()
     if request.topics is not None:
         wanted = {(topic.topic, number) for topic in request.topics for number in topic.partitions}
         found = [one for one in found if (one.topic, one.partition) in wanted]

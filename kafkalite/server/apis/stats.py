@@ -50,7 +50,7 @@ def _of_partitions(topics: Sequence[str], call: Call) -> StatsResponse:
     is_visible = cache(partial(call.allows, "TOPIC"))
     partitions = [
         PartitionCounts(**_without_none(one._asdict()))
-        for one in call.broker.store.partition_stats(*topics)
+        for one in call.broker.store.admin.partition_stats(*topics)
         if is_visible(one.topic)
     ]
     return StatsResponse(partitions=partitions)

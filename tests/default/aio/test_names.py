@@ -10,6 +10,7 @@ from kafkalite import aio
 
 NOT_HERE: dict[str, set[str]] = {
     "Store": set(),
+    "Admin": set(),
     "ConsumerGroup": {"run"},
     "ShareGroup": {"run"},
     "Topic": {"to_arrow"},

@@ -81,10 +81,10 @@ async def test_offsets_of_a_consumer_elsewhere_are_committed_with_the_records(pa
         async with store.transaction() as tx:
             await tx.send(source, 3)
             await tx.send_offsets({ZERO: 2}, GroupMetadata("elsewhere"))
-        (group,) = await store.groups()
+        (group,) = await store.admin.groups()
         assert [(one.topic, one.committed, one.lag) for one in group.partitions] == [("source", 2, 1)]
-        await store.delete_group("elsewhere")
-        assert await store.groups() == []
+        await store.admin.delete_group("elsewhere")
+        assert await store.admin.groups() == []
 
 
 @in_loop

@@ -123,7 +123,7 @@ def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: 
         assert sum(1 for _ in other.records()) == count + 1
         assert group.poll(timeout=0) == []
         assert (group.lag(), group.describe()[0]["delayed"]) == ({TopicPartition("jobs", 0): count}, count)
-        assert store.groups("g")[0].partitions[0].committed == 0
+        assert store.admin.groups("g")[0].partitions[0].committed == 0
         manual_clock.jump(400)
         jobs.append_many([-2, -3])
         assert [job.value for _ in range(5) for job in group.poll(1, timeout=0)] == [0, -2, 1, -3, 2]
@@ -139,11 +139,11 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
             group.release(job, delay=timedelta(seconds=10 + job.value))
     assert rows(store) == 3
     if removal == "group":
-        store.delete_group("g")
+        store.admin.delete_group("g")
     elif removal == "topic":
         store.delete_topic("jobs")
     elif removal == "seek":
-        store.alter_offsets("g", {TopicPartition("jobs", 0): 3})
+        store.admin.alter_offsets("g", {TopicPartition("jobs", 0): 3})
     else:
         jobs.delete_records({0: 2})
         with store.share_group("g", jobs) as group:

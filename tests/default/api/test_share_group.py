@@ -497,9 +497,9 @@ def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> No
     topic.append(b"other", partition=1)
     with store.share_group("g", [topic]) as group:
         assert [record.value for record in group.records("end")] == [b"other"]
-        before = store.stats().commits
+        before = store.admin.stats().commits
         assert group.poll(timeout=0.3) == []
-        assert store.stats().commits - before < 10, "it sleeps meanwhile"
+        assert store.admin.stats().commits - before < 10, "it sleeps meanwhile"
         client.end(control.COMMIT)
         assert [record.value for record in group.poll(timeout=60)] == [b"open"]
 

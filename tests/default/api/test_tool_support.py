@@ -26,7 +26,7 @@ def test_a_group_has_the_metadata_of_its_offsets() -> None:
         first = TopicPartition("t", 0)
         with store.transaction() as transaction:
             transaction.send_offsets({first: 0}, GroupMetadata("g"), metadata={first: "state"})
-        assert [one.metadata for one in store.groups("g")[0].partitions] == ["state", ""]
+        assert [one.metadata for one in store.admin.groups("g")[0].partitions] == ["state", ""]
 
 
 def test_ping_fails_once_the_store_was_moved(tmp_path: Path) -> None:
@@ -40,7 +40,7 @@ def test_ping_fails_once_the_store_was_moved(tmp_path: Path) -> None:
 def test_appended_bytes_do_not_fall_when_records_are_deleted() -> None:
     with kafkalite.connect(":memory:") as store:
         store.topic("t").append(bytes(1000))
-        (before,) = store.partition_stats()
+        (before,) = store.admin.partition_stats()
         store.topic("t").delete_records({0: 1})
-        (after,) = store.partition_stats()
+        (after,) = store.admin.partition_stats()
         assert (after.size_bytes, after.appended_bytes) == (0, before.size_bytes)

@@ -108,7 +108,7 @@ def test_a_restored_store_has_records_offsets_and_scheduled_records(site: Site, 
     uploader = site.uploader()
     uploader.sync()
     site.append(12, 100_000)
-    site.store.alter_offsets("billing", {TopicPartition("orders", 0): 2})
+    site.store.admin.alter_offsets("billing", {TopicPartition("orders", 0): 2})
     site.store.topic("later").append(b"reminder", delay=60)
     uploader.sync()
     seen: list[tuple[int, int]] = []
@@ -117,7 +117,7 @@ def test_a_restored_store_has_records_offsets_and_scheduled_records(site: Site, 
     assert seen[-1][0] == seen[-1][1] > 1_200_000
     with kafkalite.connect(report.path, create=False) as new:
         assert contents(new) == contents(site.store)
-        assert [one.committed for one in new.groups("billing")[0].partitions] == [2]
+        assert [one.committed for one in new.admin.groups("billing")[0].partitions] == [2]
         manual_clock.advance(61)
         assert [one.value for one in new.topic("later").read()] == [b"reminder"]
         assert new.topic("orders").append(b"more").offset == 15
@@ -387,12 +387,12 @@ def test_the_cleaner_keeps_segments_for_a_dead_uploader(site: Site, open_store: 
     site.store.close()
     site.store = open_store(path)
     site.delete_all()
-    kept = site.store.stats().segments
+    kept = site.store.admin.stats().segments
     site.uploader().sync()
     assert len(site.names("generations")) == 1
     site.assert_restores()
     site.store.compact()
-    assert site.store.stats().segments <= kept - 3
+    assert site.store.admin.stats().segments <= kept - 3
 
 
 def test_disk_use_is_bounded_and_a_new_generation_follows(site: Site, caplog: pytest.LogCaptureFixture) -> None:
@@ -401,7 +401,7 @@ def test_disk_use_is_bounded_and_a_new_generation_follows(site: Site, caplog: py
     for _ in range(8):
         site.append(5, 100_000)
         site.delete_all()
-        assert site.store.stats().segments <= 4
+        assert site.store.admin.stats().segments <= 4
     site.append(2)
     uploader.sync()
     assert "will need a new snapshot" in caplog.text
@@ -502,12 +502,12 @@ def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: 
     site.store.close()
     rebuild(path)
     site.store = open_store(path)
-    assert site.store.stats().era == 1
+    assert site.store.admin.stats().era == 1
     site.uploader().sync()
     assert len(site.names("generations")) == 1
     site.assert_restores()
     with kafkalite.connect(restore(site.url, site.directory / "earlier", until=before).path) as earlier:
-        assert earlier.stats().era >= 1000  # clients must not mistake it for the abandoned history
+        assert earlier.admin.stats().era >= 1000  # clients must not mistake it for the abandoned history
 
 
 def test_a_vacuum_begins_a_generation(tmp_path: Path, open_store: OpenStore) -> None:
@@ -572,7 +572,7 @@ def test_another_store_is_refused(site: Site, open_store: OpenStore) -> None:
     with pytest.raises(kafkalite.ConfigError, match="another store"), Uploader(other, site.url):
         pass
     assert site.names("") == before
-    assert other.stats().backup_lag_bytes is None
+    assert other.admin.stats().backup_lag_bytes is None
 
 
 def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: OpenStore) -> None:
@@ -617,10 +617,10 @@ def test_a_replica_uploads_when_its_role_changes(
     with site.uploader(interval=HOUR) as uploader:
         until(lambda: uploader._role is not None)
         engine.committer.leadership = None  # it leads
-        until(lambda: site.store.stats().backup_lag_bytes == 0)
+        until(lambda: site.store.admin.stats().backup_lag_bytes == 0)
         site.append()
         engine.follow()
-        until(lambda: site.store.stats().backup_lag_bytes is None)
+        until(lambda: site.store.admin.stats().backup_lag_bytes is None)
         site.assert_restores()
 
 

@@ -104,7 +104,7 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
     drill = copy_of(site, open_store, "drill")
     upload(site)
     chosen, spare = copy_of(site, open_store, "chosen"), copy_of(site, open_store, "spare")
-    assert len({one.store.stats().era // archive.RESTORE_ERAS for one in (site, drill, chosen, spare)}) == 4
+    assert len({one.store.admin.stats().era // archive.RESTORE_ERAS for one in (site, drill, chosen, spare)}) == 4
     upload(chosen)
     upload(chosen)
     flip(site.names("log")[-1])  # the object before it has the token too
@@ -157,7 +157,7 @@ def test_a_claim_does_not_serve_a_copy_from_another_url(
     foreign = Site(open_store(restore(url, site.directory / "foreign").path), site.directory)
     upload(site)
     chosen = copy_of(site, open_store, "chosen")
-    assert (foreign.store.stats().era == chosen.store.stats().era) == is_shared
+    assert (foreign.store.admin.stats().era == chosen.store.admin.stats().era) == is_shared
     for _ in range(2):
         with pytest.raises(kafkalite.ConfigError, match="restored from it"):
             upload(foreign)
@@ -261,7 +261,7 @@ def test_a_leader_that_has_stepped_down_uploads_what_it_published(site: Site) ->
     engine_of(site.store).set_replica(1, 0)
     assert uploader._step()
     site.assert_restores()
-    assert site.store.stats().backup_lag_bytes is None
+    assert site.store.admin.stats().backup_lag_bytes is None
 
 
 def test_the_cleaner_keeps_what_a_periodic_snapshot_needs(site: Site, manual_clock: ManualClock) -> None:

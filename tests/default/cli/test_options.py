@@ -146,7 +146,7 @@ def test_a_cluster_gets_its_login_from_a_file(run: Run, orders: Path, tmp_path: 
     login = tmp_path / "login.properties"
     login.write_text("security.protocol=SASL_PLAINTEXT\nsasl.username=alice\nsasl.password=open sesame\n")
     with kafkalite.connect(orders) as store:
-        store.add_user("alice", "open sesame")
+        store.admin.add_user("alice", "open sesame")
         with kafkalite.serve(store, port=0) as server:
             command = "topic", "list", f"kafka://{server.bootstrap}"
             assert "orders" in run(*command, "--command-config", login).stdout

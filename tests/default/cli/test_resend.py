@@ -129,7 +129,7 @@ def test_a_dry_run_changes_nothing(run: Run, path: Path) -> None:
     result = run("resend", path, "failed", "--key", "b", "--dry-run")
     assert " ".join(result.stdout.splitlines()[1].split()) == "0 1 orders g b b orders g Bug failed with Bug: no"
     with kafkalite.connect(path) as store:
-        assert (store.groups(), store.topics(), last(path)) == ([], ["failed", "orders"], [])
+        assert (store.admin.groups(), store.topics(), last(path)) == ([], ["failed", "orders"], [])
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])

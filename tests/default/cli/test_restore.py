@@ -13,7 +13,7 @@ def test_upload_twice_and_restore_each(run: Run, orders: Path, tmp_path: Path, m
     assert run("backup", orders, url, "--retention", "2d").stdout.split() == ["uploaded", url]
     manual_clock.advance(600)
     with kafkalite.connect(orders) as store:
-        assert store.stats().backup_lag_bytes is None
+        assert store.admin.stats().backup_lag_bytes is None
         store.topic("orders").append(b"f")
     assert json.loads(run("backup", orders, url, "--json").stdout) == {"uploaded": url}
     assert "check       ok" in run("restore", url, tmp_path / "old", "--until", "-5m").stdout

@@ -18,7 +18,7 @@ def test_once_shows_one_view(
     monkeypatch.setattr(top, "sleep", manual_clock.advance)
     monkeypatch.setattr(top, "monotonic", clock.monotonic)
     with kafkalite.connect(orders) as store:
-        store.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 1})
+        store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 1})
     result = run("top", orders, "--once", "--interval", 0.1)
     assert result.exit_code == 0
     assert [line.split()[:3] for line in result.stdout.splitlines() if line.startswith(("orders", "billing"))] == [

@@ -47,7 +47,7 @@ def api(shop: kafkalite.Store) -> Iterator[Api]:
 
 
 def state_of(store: kafkalite.Store) -> object:
-    return store.partition_stats(), store.groups(), store.stats().commits
+    return store.admin.partition_stats(), store.admin.groups(), store.admin.stats().commits
 
 
 # Access
@@ -150,8 +150,8 @@ def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
     ):
         (orders,), stats = api("topics")["rows"], api("overview")["stats"]
         assert [one["address"] for one in api("brokers")] == [server.bootstrap]
-    assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.partition_stats()))
-    assert stats["journal_bytes"] == shop.stats().journal_bytes
+    assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.admin.partition_stats()))
+    assert stats["journal_bytes"] == shop.admin.stats().journal_bytes
 
 
 def test_an_outage_is_reported_and_does_not_slow_later_samples(
@@ -254,15 +254,15 @@ def test_a_reset_stays_within_the_log(api: Api, shop: kafkalite.Store, to: str, 
     for number in 0, 1:
         topic.append_many([b""] * 10, partition=number, timestamps_ms=range(0, 10_000, 1000))
     topic.delete_records({0: 2})
-    shop.alter_offsets("billing", {TopicPartition("events", 0): 5, TopicPartition("events", 1): 0})
+    shop.admin.alter_offsets("billing", {TopicPartition("events", 0): 5, TopicPartition("events", 1): 0})
     changes = api("preview_reset", group="billing", to=to, value=value)
-    assert [one.committed for one in shop.groups("billing")[0].partitions] == [5, 0]
+    assert [one.committed for one in shop.admin.groups("billing")[0].partitions] == [5, 0]
     api("reset_offsets", group="billing", changes=changes)
-    assert [one.committed for one in shop.groups("billing")[0].partitions] == expected
+    assert [one.committed for one in shop.admin.groups("billing")[0].partitions] == expected
 
 
 def test_a_preview_names_the_partition_that_the_group_lacks(api: Api, shop: kafkalite.Store) -> None:
-    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    shop.admin.alter_offsets("billing", {TopicPartition("orders", 0): 0})
     reason = api.error("preview_reset", group="billing", to="latest", topic="orders", partition=3)
     assert "no partition 3 of topic 'orders'" in reason
 
@@ -277,16 +277,16 @@ def test_a_confirmation_is_refused_once_its_subject_has_changed(api: Api, shop: 
     edit = {"topic": "orders", "topic_id": shop.topic("orders").topic_id, "setting": "retention.ms"}
     assert "changed to -1" in refusal("alter_topic", **edit, before="1000", value="2000")
     assert "ASCII" in refusal("alter_topic", **edit, before="-1", value="\N{FULLWIDTH DIGIT ONE}")
-    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    shop.admin.alter_offsets("billing", {TopicPartition("orders", 0): 0})
     changes = api("preview_reset", group="billing", to="shift", value="1")
-    shop.alter_offsets("billing", {TopicPartition("orders", 0): 2})
+    shop.admin.alter_offsets("billing", {TopicPartition("orders", 0): 2})
     assert "changed since the preview" in refusal("reset_offsets", group="billing", changes=changes)
     assert "other topics" in refusal("delete_group", group="billing", topics=["payments"])
     shop.sql("CREATE STREAM copy AS SELECT item FROM orders")
     assert "replaced" in refusal("drop_query", name="copy", sql="CREATE STREAM copy AS SELECT * FROM orders")
     shop.delete_topic("orders")
     shop.topic("orders").append(b"new")
-    shop.alter_offsets("billing", {TopicPartition("orders", 0): 0})
+    shop.admin.alter_offsets("billing", {TopicPartition("orders", 0): 0})
     assert "created again" in refusal("reset_offsets", group="billing", changes=changes)
 
 

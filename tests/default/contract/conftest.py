@@ -69,9 +69,9 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
         with kafkalite.connect(url) as store:
             for name in store.topics():
                 store.delete_topic(name)
-            for group in store.groups():
+            for group in store.admin.groups():
                 with contextlib.suppress(kafkalite.GroupNotEmptyError, kafkalite.GroupNotFoundError):
-                    store.delete_group(group.group_id)
+                    store.admin.delete_group(group.group_id)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -44,5 +44,5 @@ def contents(store: kafkalite.Store) -> dict[str, object]:
     """Return everything that a refused call must leave unchanged."""
     topics = [store.topic(name, create=False) for name in store.topics()]
     found: dict[str, object] = {one.name: (one.beginning_offsets(), one.end_offsets(), one.settings) for one in topics}
-    offsets = {group.group_id: [one.committed for one in group.partitions] for group in store.groups()}
+    offsets = {group.group_id: [one.committed for one in group.partitions] for group in store.admin.groups()}
     return found | {"groups": {name: committed for name, committed in offsets.items() if any(committed)}}

@@ -32,14 +32,14 @@ def log_in(url: str) -> kafkalite.Store:
 def test_users_are_added_listed_and_deleted(
     store: kafkalite.Store, target: str, request: pytest.FixtureRequest
 ) -> None:
-    store.add_user("admin", "secret")
+    store.admin.add_user("admin", "secret")
     name = request.node.callspec.params["target"]
-    with log_in(target) if name in SERVERS else contextlib.nullcontext(store) as admin:
-        admin.add_user("bob", "other")
-        assert admin.users() == ["admin", "bob"]
-        admin.delete_user("bob")
-        assert admin.users() == ["admin"]
-        admin.delete_user("admin")
+    with log_in(target) if name in SERVERS else contextlib.nullcontext(store) as logged_in:
+        logged_in.admin.add_user("bob", "other")
+        assert logged_in.admin.users() == ["admin", "bob"]
+        logged_in.admin.delete_user("bob")
+        assert logged_in.admin.users() == ["admin"]
+        logged_in.admin.delete_user("admin")
     if name == "replicated":  # a server that has had users asks for a login until it is restarted
         request.getfixturevalue("replicated").restart()
 
@@ -51,25 +51,25 @@ def test_acls_are_added_listed_and_deleted(store: kafkalite.Store) -> None:
         Acl("User:alice", "WRITE", "TOPIC", "*", host="10.0.0.1", permission="DENY"),
         Acl("User:alice", "ALL", "TRANSACTIONAL_ID", "job"),
     ]
-    store.add_acls(*reversed(acls), acls[0])
-    assert store.acls() == acls
-    store.delete_acls(acls[1], acls[2], Acl("User:bob", "READ", "TOPIC", "*"))
-    assert store.acls() == [acls[0], acls[3]]
-    store.delete_acls(*acls)
-    assert store.acls() == []
+    store.admin.add_acls(*reversed(acls), acls[0])
+    assert store.admin.acls() == acls
+    store.admin.delete_acls(acls[1], acls[2], Acl("User:bob", "READ", "TOPIC", "*"))
+    assert store.admin.acls() == [acls[0], acls[3]]
+    store.admin.delete_acls(*acls)
+    assert store.admin.acls() == []
 
 
 @over(clusters="its brokers have their own configuration")
 def test_the_store_is_configured_flushed_and_measured(store: kafkalite.Store) -> None:
-    store.add_acls(Acl("User:alice", "READ", "TOPIC", "t"))
-    store.clear_acls()
-    assert store.acls() == []
+    store.admin.add_acls(Acl("User:alice", "READ", "TOPIC", "t"))
+    store.admin.clear_acls()
+    assert store.admin.acls() == []
     store.alter(flush_interval_ms=1234)
     assert store.settings["flush_interval_ms"] == 1234
-    before = store.stats()
+    before = store.admin.stats()
     store.topic("t", partitions=3).append_many([b"a", b"b"], partition=0)
     store.flush()
-    after = store.stats()
+    after = store.admin.stats()
     assert (after.topics, after.partitions) == (before.topics + 1, before.partitions + 3)
     assert after.records >= before.records + 2
     assert 0 < (after.disk_free_bytes or 0) <= (after.disk_size_bytes or 0)
@@ -77,13 +77,13 @@ def test_the_store_is_configured_flushed_and_measured(store: kafkalite.Store) ->
 
 
 def test_brokers_count_their_partitions(target: str, store: kafkalite.Store) -> None:
-    before = store.brokers()  # Apache Kafka may have internal topics
+    before = store.admin.brokers()  # Apache Kafka may have internal topics
     store.topic("t", partitions=3)
     addresses = target.removeprefix("kafka://").split(",") if target.startswith("kafka://") else []
     assert [one[:3] for one in before] == [(number, address, True) for number, address in enumerate(addresses, 1)]
 
     def added() -> list[tuple[int, ...]]:
-        pairs = zip(before, store.brokers(), strict=True)
+        pairs = zip(before, store.admin.brokers(), strict=True)
         return sorted(tuple(map(sub, new[3:], old[3:])) for old, new in pairs)
 
     until(lambda: added() == [(0, 3, 3)] * len(addresses[1:]) + [(3, 3, 3)] * len(addresses[:1]))

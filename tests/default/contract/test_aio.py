@@ -29,7 +29,7 @@ def test_tasks_use_an_event_store(target: str) -> None:
                 await transaction.send(orders, "paid", key="order-1", expected_key_offset=latest.offset)
             assert [record.value async for record in orders.read(key="order-1")] == ["0", "paid"]
             assert [record.value async for record in orders.items()] == ["paid"]
-            assert (store.settings["durability"], (await store.stats()).topics) == ("commit", 1)
+            assert (store.settings["durability"], (await store.admin.stats()).topics) == ("commit", 1)
 
     asyncio.run(main())
 

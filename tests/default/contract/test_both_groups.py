@@ -30,7 +30,7 @@ class Kind:
     def member(self, topic: Any, *, reset: str = "earliest", **settings: Any) -> Iterator[Any]:
         group: Any
         if self.is_queue:
-            self.store.alter_group(self.name, share_auto_offset_reset=reset)
+            self.store.admin.alter_group(self.name, share_auto_offset_reset=reset)
             group = self.store.share_group(self.name, topic, **settings)
         else:
             group = self.store.consumer_group(self.name, topic, **settings, auto_offset_reset=reset)
@@ -196,19 +196,19 @@ def test_only_an_empty_group_is_reset_or_deleted(store: Store, kind: Kind) -> No
     with kind.member(jobs) as group:
         assert drain(group) == [*"abc"]
         with pytest.raises(GroupNotEmptyError):
-            store.alter_offsets(kind.name, {first: 0})
+            store.admin.alter_offsets(kind.name, {first: 0})
         with pytest.raises(GroupNotEmptyError):
-            store.delete_group(kind.name)
+            store.admin.delete_group(kind.name)
     with pytest.raises(kafkalite.OffsetOutOfRangeError):
-        store.alter_offsets(kind.name, {first: 4})
-    store.alter_offsets(kind.name, {first: 1})
-    assert store.groups(kind.name)[0].lag == 2
+        store.admin.alter_offsets(kind.name, {first: 4})
+    store.admin.alter_offsets(kind.name, {first: 1})
+    assert store.admin.groups(kind.name)[0].lag == 2
     with kind.member(jobs, reset="latest") as group:
         assert drain(group) == [*"bc"]
-    store.alter_offsets(kind.name, {first: 0})
+    store.admin.alter_offsets(kind.name, {first: 0})
     with kind.member(jobs, reset="latest") as group:
         assert drain(group) == [*"abc"]
-    store.delete_group(kind.name)
+    store.admin.delete_group(kind.name)
     with kind.member(jobs) as group:
         assert drain(group) == [*"abc"]
 

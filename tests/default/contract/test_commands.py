@@ -60,11 +60,11 @@ def test_groups_are_moved_described_and_deleted(target: str, store: kafkalite.St
     run(target, f"group delete {name}")
     assert "there is no group" in run(target, f"group describe {name}", exit_code=1)
     with pytest.raises(kafkalite.GroupNotFoundError):
-        store.groups(name)
+        store.admin.groups(name)
 
 
 def is_apache_kafka(store: kafkalite.Store) -> bool:
-    return store.stats().journal_bytes is None
+    return store.admin.stats().journal_bytes is None
 
 
 def test_info_top_sql_and_metrics_describe_the_store(target: str, store: kafkalite.Store) -> None:
@@ -80,16 +80,16 @@ def test_info_top_sql_and_metrics_describe_the_store(target: str, store: kafkali
     assert samples["kafka_topic_partition_current_offset"] == 2
     for name in ("kafka_log_log_size", "kafkalite_journal_bytes"):
         assert name not in samples if is_apache_kafka(store) else samples[name] > 0
-    assert (store.stats().topics, store.stats().partitions) == (1, 1)
+    assert (store.admin.stats().topics, store.admin.stats().partitions) == (1, 1)
     with pytest.raises(kafkalite.UnknownTopicError):
-        store.partition_stats("missing")
+        store.admin.partition_stats("missing")
 
 
 def test_groups_have_exactly_the_metadata_that_was_committed(store: kafkalite.Store) -> None:
     name, partition = uuid.uuid4().hex, kafkalite.TopicPartition("orders", 0)
     store.topic("orders").append(b"tea")
-    store.alter_offsets(name, {partition: 1})
-    assert [one.metadata for one in store.groups(name)[0].partitions] == [""]
+    store.admin.alter_offsets(name, {partition: 1})
+    assert [one.metadata for one in store.admin.groups(name)[0].partitions] == [""]
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_markers_and_aborted_records_are_not_counted(target: str, store: kafkali
         for value in values:
             producer.produce("orders", value)
         producer.flush(30)
-        store.partition_stats()  # during the transaction
+        store.admin.partition_stats()  # during the transaction
         producer.commit_transaction(30) if is_committed else producer.abort_transaction(30)
     until(lambda: topic.end_offsets() == {0: 10})
     assert run(target, "consume orders -o -2") == "b\nc\n"
@@ -131,7 +131,7 @@ def test_markers_and_aborted_records_are_not_counted(target: str, store: kafkali
         assert run(target, "topic list").split() == ["TOPIC", "PARTITIONS", "OFFSETS", "orders", "1", "10"]
     else:
         assert rows(target, "topic describe orders")[0]["partitions"][0]["records"] == 3
-        assert [(one.records, one.appended_records) for one in store.partition_stats()] == [(3, 6)]
+        assert [(one.records, one.appended_records) for one in store.admin.partition_stats()] == [(3, 6)]
     assert run(target, "topic trim orders --before -1") == "orders: 5 offsets deleted\n"
     assert run(target, "consume orders") == "c\n"
 

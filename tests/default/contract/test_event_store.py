@@ -161,7 +161,7 @@ def test_a_cluster_refuses_what_it_cannot_do_before_anything_is_sent(store: kafk
         partial(store.topic, "t", key_index=True),
         partial(store.topic, "new", key_index=True),
         partial(store.alter, durability="none"),
-        partial(store.clear_acls),
+        partial(store.admin.clear_acls),
     ]
     check_each(calls, check)
     assert contents(store) == before

@@ -161,11 +161,11 @@ def test_members_share_partitions(store: kafkalite.Store) -> None:
 
 
 def test_groups_are_listed(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
-    assert "listed" not in [group.group_id for group in store.groups()]
+    assert "listed" not in [group.group_id for group in store.admin.groups()]
     with store.consumer_group("listed", topic) as group:
         assert values(group.records(until="end", max_records=2)) == "ab"
         group.commit()
-        (info,) = [one for one in store.groups() if one.group_id == "listed"]
+        (info,) = [one for one in store.admin.groups() if one.group_id == "listed"]
         assert [member.partitions for member in info.members] == [(PLACE,)]
         assert [(one.topic, one.committed, one.end, one.lag) for one in info.partitions] == [("t", 2, 5, 3)]
         assert info.lag == 3
@@ -176,29 +176,29 @@ def test_a_group_without_members_can_be_deleted(store: kafkalite.Store, topic: k
     with store.consumer_group("short", topic) as group:
         assert values(group.records(until="end", max_records=2)) == "ab"
         with pytest.raises(GroupNotEmptyError, match="short"):
-            store.delete_group("short")
-    store.delete_group("short")
-    assert "short" not in [one.group_id for one in store.groups()]
+            store.admin.delete_group("short")
+    store.admin.delete_group("short")
+    assert "short" not in [one.group_id for one in store.admin.groups()]
     with pytest.raises(GroupNotFoundError, match="short"):
-        store.delete_group("short")
+        store.admin.delete_group("short")
 
 
 def test_group_settings_are_set_shown_and_reset(store: kafkalite.Store) -> None:
-    assert store.group_settings("tuned") == {}
-    store.alter_group("tuned", share_auto_offset_reset="latest", config={"consumer.session.timeout.ms": "50000"})
-    store.alter_group("tuned", share_record_lock_duration_ms=20_000)
+    assert store.admin.group_settings("tuned") == {}
+    store.admin.alter_group("tuned", share_auto_offset_reset="latest", config={"consumer.session.timeout.ms": "50000"})
+    store.admin.alter_group("tuned", share_record_lock_duration_ms=20_000)
     with pytest.raises(ConfigError):
-        store.alter_group("tuned", share_auto_offset_reset="earliest", consumer_heartbeat_interval_ms=50_000)
-    assert store.group_settings("tuned") == {
+        store.admin.alter_group("tuned", share_auto_offset_reset="earliest", consumer_heartbeat_interval_ms=50_000)
+    assert store.admin.group_settings("tuned") == {
         "share_auto_offset_reset": "latest",
         "consumer_session_timeout_ms": 50_000,
         "share_record_lock_duration_ms": 20_000,
     }
-    assert store.group_settings("other") == {}
-    store.alter_group("tuned", share_auto_offset_reset=None, config={"consumer.session.timeout.ms": None})
-    assert store.group_settings("tuned") == {"share_record_lock_duration_ms": 20_000}
-    store.alter_group("tuned", share_record_lock_duration_ms=None)
-    assert store.group_settings("tuned") == {}
+    assert store.admin.group_settings("other") == {}
+    store.admin.alter_group("tuned", share_auto_offset_reset=None, config={"consumer.session.timeout.ms": None})
+    assert store.admin.group_settings("tuned") == {"share_record_lock_duration_ms": 20_000}
+    store.admin.alter_group("tuned", share_record_lock_duration_ms=None)
+    assert store.admin.group_settings("tuned") == {}
 
 
 def test_a_group_without_offsets_can_be_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
@@ -223,7 +223,7 @@ def test_a_group_cannot_be_moved_outside_of_a_partition(
 ) -> None:
     for offset in (-1, topic.end_offsets()[0] + 1):
         with pytest.raises(OffsetOutOfRangeError):
-            store.alter_offsets("g", {PLACE: offset})
+            store.admin.alter_offsets("g", {PLACE: offset})
 
 
 def test_a_recreated_topic_does_not_inherit_an_automatic_commit(

@@ -110,10 +110,10 @@ def test_members_share_the_records_and_see_each_others_locks(store: Store, jobs:
             (0, 1, "ACQUIRED", True),
             (2, 5, "ACKNOWLEDGED", False),
         ]
-        assert len(store.groups("g")[0].members) == 2
+        assert len(store.admin.groups("g")[0].members) == 2
         first.close()
         assert deliveries(second.records()) == [(0, 2), (1, 2)]
-    assert store.groups("g")[0].members == ()
+    assert store.admin.groups("g")[0].members == ()
 
 
 @not_on_kafka
@@ -127,7 +127,7 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
                 group.release(record, delay=3600 if record.value == 4 else 0)
         assert (group.archived_count, sum(group.lag().values())) == (1, 1)
         assert sum(one["delayed"] for one in group.describe()) == 1
-    assert sum(one.delayed for one in store.groups("g")[0].partitions) == 1
+    assert sum(one.delayed for one in store.admin.groups("g")[0].partitions) == 1
     [letter] = dead.read()
     assert (letter.value, dict(letter.headers)["_dlq.errors.delivery.count"]) == (1, b"2")
 
@@ -143,7 +143,7 @@ def test_the_end_waits_for_an_expired_lock(store: Store, jobs: Topic[bytes, int]
 
 @not_on_kafka
 def test_a_deleted_topic_and_a_consumer_groups_id_are_errors(store: Store, jobs: Topic[bytes, int]) -> None:
-    store.alter_offsets("taken", {TopicPartition("jobs", 0): 1})
+    store.admin.alter_offsets("taken", {TopicPartition("jobs", 0): 1})
     with pytest.raises(ConfigError, match="consumer group"):
         store.share_group("taken", jobs).__enter__()
     with store.share_group("g", jobs) as group:

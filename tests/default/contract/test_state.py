@@ -68,7 +68,7 @@ def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkal
     assert as_dict(counts) == wanted
     assert wanted.total() == 10_002
     assert delivered > 10_000
-    assert [group.lag for group in store.groups("counter")] == [0]
+    assert [group.lag for group in store.admin.groups("counter")] == [0]
 
 
 @needs_kafkalite

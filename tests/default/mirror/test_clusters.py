@@ -23,4 +23,4 @@ def test_a_served_store_is_a_source_and_a_target(open_store: OpenStore, tmp_path
     with kafkalite.serve(third, port=0) as server:
         assert Mirror(copy.path, f"kafka://{server.bootstrap}").run(until="end") == (100, 0)
     assert rows(copy) == rows(third) == rows(shop)
-    assert [group.lag for group in copy.groups()] == [30]
+    assert [group.lag for group in copy.admin.groups()] == [30]

@@ -36,7 +36,7 @@ def rows(store: kafkalite.Store) -> Rows:
 
 def offsets(store: kafkalite.Store, group_id: str) -> dict[int, int | None]:
     """A group's committed offsets in its only topic."""
-    (group,) = [group for group in store.groups() if group.group_id == group_id]
+    (group,) = [group for group in store.admin.groups() if group.group_id == group_id]
     return {one.partition: one.committed for one in group.partitions}
 
 
@@ -110,13 +110,13 @@ def test_groups_go_forwards_only_once_they_were_used_in_the_copy(shop: kafkalite
     ends = shop.topic("orders").end_offsets()
 
     def moved(source: int) -> int | None:
-        shop.alter_offsets("billing", {place: source})
+        shop.admin.alter_offsets("billing", {place: source})
         Mirror(shop.path, copy.path).run(until="end")
         return offsets(copy, "billing")[0]
 
     assert moved(5) == 5
     assert moved(3) == 5  # a new mirror does not know who committed 5
-    copy.alter_offsets("billing", {place: 9})
+    copy.admin.alter_offsets("billing", {place: 9})
     assert moved(8) == 9
     assert moved(10) == 10
     with copy.consumer_group("billing", ["orders"]):
@@ -135,7 +135,7 @@ def test_offsets_of_groups_are_translated(open_store: OpenStore, tmp_path: Path)
         copy.topic("orders").append(b"other")
     Mirror(shop.path, copy.path).run(until="end")
     for offset in (20, 33, 50, 55, 60, 69, 75, 79):
-        shop.alter_offsets("billing", {TopicPartition("orders", 0): offset})
+        shop.admin.alter_offsets("billing", {TopicPartition("orders", 0): offset})
         Mirror(shop.path, copy.path).run(until="end")
         place = offsets(copy, "billing")[0]
         assert place is not None
@@ -296,7 +296,7 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
             raise kafkalite.OutcomeUnknownError("the claim has timed out")
         start(session, *arguments)
         if len(sessions) == 2:
-            copy.producer(transactional_id=f"kafkalite-mirror-{shop.cluster_id}").close()
+            copy.producer(transactional_id=f"kafkalite-mirror-{shop.admin.cluster_id}").close()
 
     monkeypatch.setattr(mirror.Session, "__init__", start_session)
     mirroring = Mirror(shop.path, copy.path, progress=lambda status: status.lag or mirroring.stop())

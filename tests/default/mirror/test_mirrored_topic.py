@@ -163,7 +163,7 @@ def test_an_open_transaction_in_the_copy_hides_neither_records_nor_offsets(shop:
     run(shop, copy)
     transaction = OpenTransaction(copy, "u")
     shop.topic("u").append_many([b"1", b"2", b"3"])
-    shop.alter_offsets("g", {TopicPartition("u", 0): 2})
+    shop.admin.alter_offsets("g", {TopicPartition("u", 0): 2})
     assert [run(shop, copy), run(shop, copy)] == [(3, 0), (0, 0)]
     transaction.end(is_commit=False)
     assert [one.value for one in copy.topic("u").read(start=offsets(copy, "g")[0] or 0)] == [b"3"]

@@ -24,7 +24,7 @@ def login(name: str) -> dict[str, str]:
 @pytest.fixture
 def url(store: kafkalite.Store) -> Iterator[str]:
     for name in ("admin", "bob"):
-        store.add_user(name, f"{name}-secret")
+        store.admin.add_user(name, f"{name}-secret")
     with kafkalite.serve(store, port=0, super_users="User:admin") as server:
         yield f"kafka://{server.bootstrap}"
 
@@ -43,11 +43,11 @@ def status(registry: Registry, user_info: str | None, schema: str = '"string"') 
 def test_the_users_and_acls_of_the_server_apply(store: kafkalite.Store, url: str) -> None:
     with kafkalite.connect(url, config=login("admin")) as remote, Registry(remote, port=0) as registry:
         assert [status(registry, one) for one in (None, "bob:wrong", "eve:x", "bob:bob-secret")] == [401, 401, 401, 200]
-        store.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas"))
+        store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas"))
         assert [status(registry, "bob:bob-secret", one) for one in ('"string"', '"int"')] == [200, 403]
-        store.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas", host="127.0.0.1", permission="DENY"))
+        store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas", host="127.0.0.1", permission="DENY"))
         assert status(registry, "bob:bob-secret") == 403
-        store.delete_user("bob")
+        store.admin.delete_user("bob")
         assert status(registry, "bob:bob-secret") == 401
         remote.close()
         assert status(registry, "admin:admin-secret") == 503
@@ -56,7 +56,7 @@ def test_the_users_and_acls_of_the_server_apply(store: kafkalite.Store, url: str
 def test_a_user_who_may_not_see_declared_columns_can_query(store: kafkalite.Store, url: str) -> None:
     pytest.importorskip("duckdb")
     store.topic("orders").append(b'{"n":1}')
-    store.add_acls(Acl("User:bob", "ALL", "TOPIC", "orders"))
+    store.admin.add_acls(Acl("User:bob", "ALL", "TOPIC", "orders"))
     with kafkalite.connect(url, config=login("bob")) as remote:
         assert list(remote.sql("SELECT n FROM orders")) == [(1,)]
 
@@ -64,12 +64,12 @@ def test_a_user_who_may_not_see_declared_columns_can_query(store: kafkalite.Stor
 def test_a_user_sees_only_the_topics_that_it_may_describe(store: kafkalite.Store, url: str) -> None:
     store.topic("orders").append(b"tea")
     store.topic("salaries")
-    store.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
+    store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
     with kafkalite.connect(url, config=login("bob")) as remote:
-        assert remote.partition_stats() == store.partition_stats("orders")
+        assert remote.admin.partition_stats() == store.admin.partition_stats("orders")
         for call in (
-            lambda: remote.partition_stats("salaries"),
-            lambda: remote.partition_stats("missing"),
+            lambda: remote.admin.partition_stats("salaries"),
+            lambda: remote.admin.partition_stats("missing"),
             remote.stats,
         ):
             with pytest.raises(kafkalite.StorePermissionError):
@@ -88,11 +88,11 @@ def test_the_commands_manage_users_and_acls(store: kafkalite.Store, url: str, tm
 
     store.topic("orders")
     run("admin", "user add eve")
-    assert run("admin", "user list").split() == store.users() == ["admin", "bob", "eve"]
+    assert run("admin", "user list").split() == store.admin.users() == ["admin", "bob", "eve"]
     assert "from now on" in run("admin", "acl add eve --topic orders -o read")
-    assert store.acls() == [Acl(**json.loads(run("admin", "acl list --json")))]
+    assert store.admin.acls() == [Acl(**json.loads(run("admin", "acl list --json")))]
     assert "orders" in run("eve", "top --once -i 0.1")
     assert "may do nothing" in run("admin", "acl delete eve")
     run("admin", "acl clear")
     run("admin", "user delete eve")
-    assert (store.users(), store.acls()) == (["admin", "bob"], [])
+    assert (store.admin.users(), store.admin.acls()) == (["admin", "bob"], [])

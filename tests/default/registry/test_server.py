@@ -370,11 +370,11 @@ def test_the_first_user_closes_a_running_registry(store: kafkalite.Store, regist
         return call(registry, "GET", "/subjects", Authorization=f"Basic {token}")[0]
 
     with Registry(store, "0.0.0.0", 0, insecure=True) as plain:
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
         assert call(plain, "GET", "/subjects")[0] == 403  # it does not ask for passwords without TLS
     assert call(registry, "POST", "/subjects/s/versions", {"schema": '"int"'})[0] == 401
     assert (status("secret"), status("wrong")) == (200, 401)
-    store.add_user("alice", "changed")
+    store.admin.add_user("alice", "changed")
     assert (status("secret"), status("changed")) == (401, 200)
 
 
@@ -426,7 +426,7 @@ def test_other_machines_need_users_and_tls(tmp_path: Path, store: kafkalite.Stor
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
-    store.add_user("alice", "secret")
+    store.admin.add_user("alice", "secret")
     with pytest.raises(kafkalite.ConfigError, match="in plain text"):
         Registry(store, "0.0.0.0", 0, insecure=True)
     with Registry(store, "0.0.0.0", 0, tls_cert=tmp_path / "server.pem") as registry:
@@ -443,8 +443,8 @@ def test_other_machines_need_users_and_tls(tmp_path: Path, store: kafkalite.Stor
 
 def test_acls_for_the_topic_of_schemas_say_who_may_read_and_change_them(store: kafkalite.Store) -> None:
     for name in ("alice", "bob", "carol", "root"):
-        store.add_user(name, "secret")
-    store.add_acls(
+        store.admin.add_user(name, "secret")
+    store.admin.add_acls(
         kafkalite.Acl("User:alice", "ALL", "TOPIC", "_schemas"), kafkalite.Acl("User:bob", "READ", "TOPIC", "_schemas")
     )
     body = {"schema": avro("f").schema_str}
@@ -467,6 +467,6 @@ def test_acls_for_the_topic_of_schemas_say_who_may_read_and_change_them(store: k
         status, answer = asked("carol", "GET", "/subjects")
         assert (status, answer["error_code"]) == (403, 40301)
         assert "READ on TOPIC '_schemas'" in answer["message"]
-        store.add_acls(kafkalite.Acl("User:carol", "READ", "TOPIC", "*"))
+        store.admin.add_acls(kafkalite.Acl("User:carol", "READ", "TOPIC", "*"))
         assert asked("carol", "GET", "/subjects") == (200, ["s"])
         assert asked("root", "DELETE", "/subjects/s") == (200, [1])

@@ -76,4 +76,4 @@ async def test_producers_and_groups(server: kafkalite.Server) -> None:
             await topic.append("f")
             assert [record.value for record in await group.poll(timeout=60)] == ["f"]
             assert told == group.assignment == [TopicPartition("t", 0)]
-        assert [one.group_id for one in await store.groups()] == ["g"]
+        assert [one.group_id for one in await store.admin.groups()] == ["g"]

@@ -147,7 +147,7 @@ def test_offsets_alone_are_committed_once_and_only_by_their_owner(
     with pytest.raises(kafkalite.FencedMemberError, match="no longer a member"):
         commit({0: 2})
     writer.check_offsets(GroupOffsets(GroupMetadata("g"), {T0: 2}, {}, {"t": topic}))
-    assert store.groups("g")[0].partitions[0].committed == 1
+    assert store.admin.groups("g")[0].partitions[0].committed == 1
     store.compact()
     assert store.check().ok
 
@@ -189,7 +189,7 @@ def test_an_unknown_outcome_can_be_resolved_later(
 def test_a_retry_that_cannot_be_verified_is_not_reported_as_a_failure(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
 ) -> None:
-    proxy.cuts.append(Cut("response", then=lambda: store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))))
+    proxy.cuts.append(Cut("response", then=lambda: store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))))
     with pytest.raises(kafkalite.OutcomeUnknownError):
         writer.commit_transaction(Commit([append(topic, b"stored")]), TIMEOUT)
     with pytest.raises(kafkalite.StorePermissionError):
@@ -301,11 +301,11 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
     with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
         queue.poll(timeout=TIMEOUT)
         group.poll(timeout=TIMEOUT)
-        assert extensions.groups(connection, ()) == store.groups()
+        assert extensions.groups(connection, ()) == store.admin.groups()
         with pytest.raises(kafkalite.GroupNotEmptyError):
             extensions.delete_group(connection, "queue")
     extensions.alter_offsets(connection, "queue", {T0: 0})
-    assert store.groups("queue")[0].lag == 1
+    assert store.admin.groups("queue")[0].lag == 1
     extensions.delete_group(connection, "queue")
     with pytest.raises(kafkalite.GroupNotFoundError):
         extensions.groups(connection, ["queue"])
@@ -314,13 +314,13 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
     extensions.flush(connection, TIMEOUT)
     assert extensions.store_settings(connection) == store.settings
     assert store.settings["flush_interval_ms"] == 7
-    assert extensions.stats(connection).partitions == store.stats().partitions == 4
+    assert extensions.stats(connection).partitions == store.admin.stats().partitions == 4
 
 
 def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
     store.topic("t").alter(retention_ms=5, delete_retention_ms=5)
-    store.alter_offsets("g", {T0: 0})
-    store.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
+    store.admin.alter_offsets("g", {T0: 0})
+    store.admin.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
     hidden = {"delete_retention_ms": 86_400_000}
     assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | hidden
     assert extensions.groups(connection, ()) == []
@@ -343,16 +343,16 @@ def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Co
     for function, arguments in calls:
         with pytest.raises(kafkalite.StorePermissionError):
             function(connection, *arguments)
-    store.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
     extensions.clear_acls(connection)
-    assert store.acls() == []
+    assert store.admin.acls() == []
 
 
 def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "cert.pem"))
-    store.add_user("alice", "secret")
+    store.admin.add_user("alice", "secret")
     login = {"security_protocol": "SASL_SSL", "sasl_username": "alice", "sasl_password": "secret"}
     trusting = login | {"ssl_ca_location": str(tmp_path / "ca.pem")}
     with kafkalite.serve(store, port=0, tls_cert=tmp_path / "cert.pem") as server:
@@ -375,5 +375,5 @@ def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.St
     for name in ("b", "hidden", "a"):
         engine_of(store).create_topic(name, 1, {})
     assert extensions.topic_names(connection) == ["a", "b", "hidden", "t"]
-    store.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
+    store.admin.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
     assert extensions.topic_names(connection) == ["a", "b"]

@@ -96,7 +96,7 @@ def test_local_and_remote_members_share_a_group(cluster: kafkalite.Store, served
             topic.append(b"x", partition=partition)
         for member in (local, remote):
             assert sorted(record[:2] for record in member.records()) == member.assignment
-    assert served.groups("g")[0].lag == 0
+    assert served.admin.groups("g")[0].lag == 0
 
 
 def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
@@ -105,7 +105,7 @@ def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.St
     with cluster.consumer_group("g", "t", enable_auto_commit=False) as group:
         assert group.poll(timeout=60)
         group.commit({first: 1}, metadata={first: "checkpoint"})
-    assert [store.groups("g")[0].partitions[0].metadata for store in (served, cluster)] == ["checkpoint"] * 2
+    assert [store.admin.groups("g")[0].partitions[0].metadata for store in (served, cluster)] == ["checkpoint"] * 2
 
 
 @pytest.mark.parametrize("settings", [{"partition_assignment_strategy": "roundrobin"}, {"group_protocol": "classic"}])

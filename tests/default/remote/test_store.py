@@ -80,7 +80,7 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
     certificate = authority.issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     served, pem = open_store(":memory:"), str(tmp_path / "server.pem")
-    served.add_user("alice", "secret")
+    served.admin.add_user("alice", "secret")
     login = {
         "security.protocol": "SASL_SSL",
         "sasl.username": "alice",
@@ -141,7 +141,7 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
     served: kafkalite.Store, plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     served.topic("t").append(b"x")
-    served.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
+    served.admin.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
     outcome, lost = KafkaCluster.outcome, [KafkaTimeoutError("the response was lost")]
 
     def lose_the_first(self: KafkaCluster, answer: Future[object], what: str) -> object:
@@ -151,7 +151,7 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
         return result
 
     monkeypatch.setattr(KafkaCluster, "outcome", lose_the_first)
-    plain.delete_group("g")
-    assert (lost, served.groups()) == ([], [])
+    plain.admin.delete_group("g")
+    assert (lost, served.admin.groups()) == ([], [])
     with pytest.raises(kafkalite.GroupNotFoundError):
-        plain.delete_group("never-existed")
+        plain.admin.delete_group("never-existed")

@@ -136,7 +136,7 @@ def test_a_task_that_waits_for_a_rewind_can_be_canceled(store: kafkalite.Store) 
 def test_a_replay_that_ends_at_the_committed_offset_is_applied_once(
     store: kafkalite.Store, proxy: Proxy, client: kafkalite.Store, where: str
 ) -> None:
-    store.alter_offsets("books", {TopicPartition("payments", 0): 2})
+    store.admin.alter_offsets("books", {TopicPartition("payments", 0): 2})
     with member(client) as group:
         assert [one.value for one in group.poll(timeout=TIMEOUT)] == [30]
         group.seek(TopicPartition("payments", 0), 1)

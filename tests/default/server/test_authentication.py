@@ -42,7 +42,7 @@ FAILED = 58
 @pytest.fixture
 def guarded(store: kafkalite.Store) -> Iterator[kafkalite.Server]:
     """A server whose clients have to log in."""
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     with kafkalite.serve(store, port=0) as server:
         yield server
 
@@ -135,9 +135,9 @@ def test_the_first_user_closes_a_server_that_was_open(store: kafkalite.Store) ->
     with kafkalite.serve(store, port=0) as server:
         with WireClient(server.host, server.port) as client:
             assert client.call(METADATA, MetadataRequest(topics=None)).brokers
-        store.add_user("alice", PASSWORD)
+        store.admin.add_user("alice", PASSWORD)
         refuses_strangers(server)
-        store.delete_user("alice")
+        store.admin.delete_user("alice")
         refuses_strangers(server)
 
 
@@ -150,7 +150,7 @@ def test_the_first_user_ends_connections_that_were_open(store: kafkalite.Store) 
     ):
         waiting.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
         assert idle.call(METADATA, MetadataRequest(topics=None)).topics
-        store.add_user("alice", PASSWORD)
+        store.admin.add_user("alice", PASSWORD)
         topic.append(b"secret")
         idle.send(METADATA, MetadataRequest(topics=None))
         assert is_closed(idle)
@@ -209,7 +209,7 @@ def refuses_strangers(server: kafkalite.Server) -> None:
 
 def test_a_login_may_have_an_end(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients go on by logging in again on the same connection (KIP-368)."""
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     with (
         kafkalite.serve(store, port=0, connections_max_reauth_ms=60_000) as server,
         WireClient(server.host, server.port) as client,
@@ -232,7 +232,7 @@ def test_a_password_is_not_sent_in_the_open(
 ) -> None:
     """Here this machine passes for another one."""
     monkeypatch.setattr(authentication, "ip_address", lambda _: ip_address("192.0.2.1"))
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     with kafkalite.serve(store, port=0, tls_cert=certificate if has_tls else None) as server:
         with WireClient(server.host, server.port) as client:
             if has_tls:
@@ -318,13 +318,13 @@ def test_other_machines_need_tls_and_users(store: kafkalite.Store, certificate: 
         kafkalite.serve(store, everywhere, 0)
     with pytest.raises(kafkalite.ConfigError, match=r"lacks a user"):
         kafkalite.serve(store, everywhere, 0, tls_cert=certificate)
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     with pytest.raises(kafkalite.ConfigError, match=r"lacks TLS \(tls_cert, tls_key\): add"):
         kafkalite.serve(store, everywhere, 0)
     with kafkalite.serve(store, everywhere, 0, insecure=True) as server:
-        store.delete_user("alice")  # before anybody has connected
+        store.admin.delete_user("alice")  # before anybody has connected
         refuses_strangers(server)
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     with kafkalite.serve(store, everywhere, 0, tls_cert=certificate) as server:
         assert server.bootstrap.startswith("127.0.0.1:")
     with pytest.raises(kafkalite.ConfigError, match="tls_cert="):
@@ -334,7 +334,7 @@ def test_other_machines_need_tls_and_users(store: kafkalite.Store, certificate: 
 @pytest.fixture
 def settings(store: kafkalite.Store, certificate: Path, tmp_path: Path) -> Iterator[dict[str, Any]]:
     """Settings of librdkafka for a server with TLS."""
-    store.add_user("alice", PASSWORD)
+    store.admin.add_user("alice", PASSWORD)
     CA.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     with kafkalite.serve(store, port=0, tls_cert=certificate) as server:
         yield {

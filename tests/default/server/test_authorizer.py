@@ -122,7 +122,7 @@ def test_a_super_user_without_its_type_is_refused(store: kafkalite.Store) -> Non
 def test_only_a_change_of_acls_makes_the_server_read_them_again(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store.add_acls(acl())
+    store.admin.add_acls(acl())
     found = Authorizer(engine_of(store), "")
     monkeypatch.setattr(authorizer, "read_acls", lambda _: pytest.fail("the ACLs are read again"))
     store.topic("orders")
@@ -131,10 +131,10 @@ def test_only_a_change_of_acls_makes_the_server_read_them_again(
     assert found.rules().allows(BOB, "READ", "TOPIC", "orders")
     monkeypatch.undo()
     for change, expected in (
-        (lambda: store.delete_acls(acl()), False),
-        (store.clear_acls, True),
-        (lambda: store.add_acls(acl("WRITE")), False),
-        (lambda: store.add_acls(acl()), True),
+        (lambda: store.admin.delete_acls(acl()), False),
+        (store.admin.clear_acls, True),
+        (lambda: store.admin.add_acls(acl("WRITE")), False),
+        (lambda: store.admin.add_acls(acl()), True),
     ):
         change()
         assert found.rules().allows(BOB, "READ", "TOPIC", "orders") == expected

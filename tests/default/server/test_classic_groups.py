@@ -79,7 +79,7 @@ def member(groups: ClassicGroups, group_id: str = "g") -> str:
 def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: ClassicGroups) -> None:
     member_id = member(served)
     assert served.commit("g", {T0: Committed(1, "said")}, member_id, 1) == {T0: ErrorCode.NONE}
-    (info,) = store.groups()
+    (info,) = store.admin.groups()
     assert (info.group_id, info.type, info.state, info.epoch, info.lag) == ("g", "Classic", "Stable", 1, 2)
     (shown,) = info.members
     assert (shown.member_id, shown.partitions) == (member_id, (T0, TopicPartition("t", 1)))
@@ -108,7 +108,7 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     with pytest.raises(ConfigError, match="'g' has members with the classic"), store.consumer_group("g", ["t"]):
         pass
     with pytest.raises(GroupNotEmptyError):
-        store.delete_group("g")
+        store.admin.delete_group("g")
     served.commit("g", {T0: Committed(2)}, member_id, 1)
     ask(served, Leave(next(numbers), (Leaving(member_id),)))
     assert admin.describe_group(engine_of(store), "g").state == "Empty"
@@ -118,7 +118,7 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
         assert served.commit("g", {T0: Committed(0)}) == {T0: ErrorCode.UNKNOWN_MEMBER_ID}
         assert admin.describe_group(engine_of(store), "g").type == "Consumer"
     assert join(served).code is ErrorCode.NONE
-    store.delete_group("g")
+    store.admin.delete_group("g")
 
 
 def test_an_embedded_member_that_was_first_ends_the_clients_group(
@@ -159,7 +159,7 @@ def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.Mon
         assert ask(groups, Heartbeat(1, members[0], 1)).code is ErrorCode.NONE
         now[0] += 1_000
         assert groups.tick() == []
-        assert [len(one.members) for one in store.groups()] == [1, 0]
+        assert [len(one.members) for one in store.admin.groups()] == [1, 0]
         assert store.check().ok
 
 

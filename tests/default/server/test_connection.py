@@ -50,14 +50,14 @@ def test_requests_that_come_at_once_are_answered_in_order(client: WireClient, st
 
 def test_batches_that_come_at_once_share_a_flush(client: WireClient, store: kafkalite.Store) -> None:
     topic = store.topic("orders")
-    before = store.stats().flushes
+    before = store.admin.stats().flushes
     requests = [
         client.encoded(PRODUCE, produce_request("orders", sent(b"%d" % number)), BY_NAME) for number in range(50)
     ]
     client.socket.sendall(b"".join(requests))
     for offset in range(50):
         assert client.receive(PRODUCE, BY_NAME).responses[0].partition_responses[0].base_offset == offset
-    assert store.stats().flushes - before < 50
+    assert store.admin.stats().flushes - before < 50
     assert [record.value for record in topic.read()] == [b"%d" % number for number in range(50)]
 
 

@@ -81,7 +81,7 @@ def test_settings_are_changed_through_a_follower(store: kafkalite.Store, followe
 
 
 def test_the_leader_checks_the_rights_of_the_client(store: kafkalite.Store, follower: WireClient) -> None:
-    store.add_acls(kafkalite.Acl("User:alice", "ALL", "TOPIC", "new"))
+    store.admin.add_acls(kafkalite.Acl("User:alice", "ALL", "TOPIC", "new"))
     assert follower.call(METADATA, NEW_TOPIC).topics[0].error_code == TOPIC_AUTHORIZATION_FAILED
     assert not store.topics()
 

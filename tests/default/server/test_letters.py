@@ -65,7 +65,7 @@ def test_a_worker_with_minimal_rights_knows_the_current_retention(
     served = open_store(":memory:")
     jobs, dead = served.topic("jobs"), served.topic("dead", cleanup_policy="compact")
     rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]
-    served.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *one) for one in rights))
+    served.admin.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *one) for one in rights))
     with kafkalite.serve(served, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:
         with pytest.raises(kafkalite.ConfigError, match="is compacted"):
             store.share_group("g", "jobs", dead_letter="dead")

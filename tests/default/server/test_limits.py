@@ -255,8 +255,8 @@ def test_one_client_cannot_take_all_places_for_members(
 
 def test_neither_strangers_nor_a_user_keep_others_out(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "LOGIN_SLOTS", 1)
-    store.add_user("alice", "a")
-    store.add_user("bob", "b")
+    store.admin.add_user("alice", "a")
+    store.admin.add_user("bob", "b")
     with serve(store, port=0, max_connections=3) as server, contextlib.ExitStack() as stack:
 
         def connect(name: str = "") -> WireClient:

@@ -24,11 +24,11 @@ def test_names_of_topics_need_a_login_and_the_right_to_describe_the_cluster(stor
     registry.register(StoreCollector(store))
     with contextlib.closing(serve_metrics(store, registry, ("127.0.0.1", 0))) as server:
         assert scrape() == (200, True)
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
         assert (scrape(), scrape(b"alice:secret")) == ((401, False), (200, True))
-        store.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
+        store.admin.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
         assert scrape(b"alice:secret") == (403, False)
-        store.add_acls(kafkalite.Acl("User:alice", "DESCRIBE", "CLUSTER", "kafka-cluster"))
+        store.admin.add_acls(kafkalite.Acl("User:alice", "DESCRIBE", "CLUSTER", "kafka-cluster"))
         assert scrape(b"alice:secret") == (200, True)
     with pytest.raises(kafkalite.ConfigError, match="in plain text"):
         serve_metrics(store, registry, ("0.0.0.0", 0))

@@ -129,7 +129,7 @@ def test_an_embedded_member_gets_only_what_a_classic_member_has_released(
         classic.rejoin()
         assert (classic.beat(), read(group)) == (ErrorCode.NONE, [(1, 2)])
         assert classic.commit(1, 0) is ErrorCode.ILLEGAL_GENERATION
-    assert (classic.beat(), store.groups()[0].type) == (ErrorCode.REBALANCE_IN_PROGRESS, "Classic")
+    assert (classic.beat(), store.admin.groups()[0].type) == (ErrorCode.REBALANCE_IN_PROGRESS, "Classic")
     server.restart()
     assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
     classic.rejoin()
@@ -168,10 +168,10 @@ def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkali
         with store.consumer_group("g", ["t"]) as group:
             assert group.poll(timeout=0) == []
     with pytest.raises(GroupNotEmptyError):
-        store.delete_group("g")
+        store.admin.delete_group("g")
     assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
     classic.rejoin()
-    assert (classic.partitions, store.groups()[0].type) == ({0, 1}, "Classic")
+    assert (classic.partitions, store.admin.groups()[0].type) == ({0, 1}, "Classic")
 
 
 def test_a_classic_member_of_a_consumer_group_outlasts_the_server(store: kafkalite.Store, server: Server) -> None:

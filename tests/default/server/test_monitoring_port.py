@@ -57,11 +57,11 @@ def port(served: kafkalite.Server, probe: Probe) -> Iterator[int]:
 
 
 def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Probe, port: int) -> None:
-    store.add_user("alice", "secret")
+    store.admin.add_user("alice", "secret")
     assert get(port, "/healthz") == get(port, "/readyz?verbose") == OK
     assert [get(port, path)[0] for path in ("/metrics", "/healthz/../metrics", "/")] == [401, 404, 404]
     assert "payroll" in get(port, "/metrics", "alice:secret")[1]
-    store.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
+    store.admin.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
     assert get(port, "/metrics", "alice:secret")[0] == 403
     with monitored(probe.state, "0.0.0.0") as exposed:
         assert get(exposed, "/readyz") == OK
@@ -72,7 +72,7 @@ def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Prob
 def test_a_stopped_server_is_live_and_not_ready_and_reveals_no_more(
     store: kafkalite.Store, served: kafkalite.Server, port: int
 ) -> None:
-    store.add_user("alice", "secret")
+    store.admin.add_user("alice", "secret")
     served.close()
     assert (get(port, "/healthz"), get(port, "/readyz")) == (OK, (503, "the server is stopping"))
     leads = "kafka_controller_kafkacontroller_activecontrollercount"

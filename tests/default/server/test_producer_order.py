@@ -71,9 +71,9 @@ def test_no_batch_overtakes_one_that_the_request_handler_refused(
     def forbidden(name: str) -> None:
         store.topic(name)
         acl = kafkalite.Acl("User:someone", "READ", "TOPIC", name)
-        store.add_acls(acl)
+        store.admin.add_acls(acl)
         assert produce(client, name, numbered(0)).error_code == 29
-        store.clear_acls()
+        store.admin.clear_acls()
 
     def check(refuse: Callable[[str], None]) -> None:
         name = refuse.__name__

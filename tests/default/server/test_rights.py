@@ -112,15 +112,15 @@ def test_a_request_is_refused_without_its_rights_and_only_then(
     api, refusals = APIS[key], set(REFUSALS.values())
     version = LAST_FOR_CLIENTS.get(key, api.last)
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
-    store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     found = codes(client.call(api, request, version))
     assert found & refusals or key in LEAVES_OUT
     assert found <= refusals | {0}
-    store.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].rights.items()))
+    store.admin.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].rights.items()))
     if api is COMMIT:  # for its expectation and its offset
-        store.add_acls(granted("READ", "TOPIC"))
+        store.admin.add_acls(granted("READ", "TOPIC"))
     assert not codes(client.call(api, request, version)) & refusals
-    store.clear_acls()
+    store.admin.clear_acls()
     assert not codes(client.call(api, request, version)) & refusals
 
 
@@ -136,16 +136,16 @@ def test_a_request_about_several_resources_needs_all_its_rights(
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].rights.items()]
     for missing in rights:
-        store.add_acls(*(one for one in rights if one != missing))
+        store.admin.add_acls(*(one for one in rights if one != missing))
         assert REFUSALS[missing.resource_type] in codes(client.call(api, request, version))
-        store.delete_acls(*store.acls())
+        store.admin.delete_acls(*store.admin.acls())
 
 
 def test_no_response_depends_on_resources_that_the_client_may_not_see(
     store: kafkalite.Store, client: WireClient
 ) -> None:
     """Every API, in its first and last version, before and after its topic, group, id and user exist."""
-    store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     store.delete_topic("t")
 
     def responses() -> dict[str, Any]:
@@ -167,7 +167,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
     topic_id = store.topic("secret")._state.topic_id
     store.topic("secret").append(b"1")
     store.topic("secret-to-go")
-    store.add_acls(granted("ALL", "GROUP"), Acl("User:ANONYMOUS", "ALL", "TOPIC", "t"))
+    store.admin.add_acls(granted("ALL", "GROUP"), Acl("User:ANONYMOUS", "ALL", "TOPIC", "t"))
     with (
         store.consumer_group("g", ["secret"]) as member,
         store.consumer_group("waiting", [re.compile("t"), "secret-to-go"]),
@@ -193,7 +193,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
 
 def test_a_refusal_does_not_tell_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:
     topic_id = store.topic("secret")._state.topic_id
-    store.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     wanted = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
     (outcome,) = client.call(DELETE_TOPICS, wanted).responses
     assert (outcome.error_code, outcome.name) == (REFUSALS["TOPIC"], None)

@@ -69,7 +69,7 @@ def test_lag_is_0_behind_a_transaction_of_a_kafka_client(store: kafkalite.Store)
     engine_of(store).commit(Operation([Append(orders._state.log_id(0), marker)]))
     assert catch_up(store, LARGE) == {"read": 1, "written": 1, "lag": 0}
     assert catch_up(store, LARGE) == {"read": 0, "written": 0, "lag": 0}
-    assert [group.lag for group in store.groups()] == [0]
+    assert [group.lag for group in store.admin.groups()] == [0]
 
 
 def test_other_columns_become_json(store: kafkalite.Store) -> None:
@@ -101,7 +101,7 @@ def test_groups_continue_where_they_stopped(store: kafkalite.Store) -> None:
         b"tea": {"item": "tea", "n": 3, "total": 9, "last": 3},
         b"pot": {"item": "pot", "n": 1, "total": 2, "last": 1},
     }
-    (group,) = store.groups()
+    (group,) = store.admin.groups()
     assert (f"_{group.group_id}" in store.topics(), group.lag) == (True, 0)
 
 
@@ -132,12 +132,12 @@ def test_a_query_survives_the_loss_of_its_group_but_not_of_its_state(store: kafk
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"item": "tea", "amount": 1})
     catch_up(store, TOTALS)
-    (group,) = store.groups()
-    store.delete_group(group.group_id)
+    (group,) = store.admin.groups()
+    store.admin.delete_group(group.group_id)
     orders.append({"item": "tea", "amount": 1})
     assert catch_up(store, TOTALS)["read"] == 1
     assert latest(store, "totals")[b"tea"]["n"] == 2
-    store.alter_offsets(group.group_id, {kafkalite.TopicPartition("orders", 0): 1})
+    store.admin.alter_offsets(group.group_id, {kafkalite.TopicPartition("orders", 0): 1})
     with pytest.raises(kafkalite.OffsetOutOfRangeError, match="count records twice"):
         catch_up(store, TOTALS)
     store.delete_topic(f"_{group.group_id}")
@@ -171,7 +171,7 @@ def test_the_target_is_found_in_any_case(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
     store.topic("large")
     catch_up(store, LARGE.replace("large", "LARGE"))
-    assert store.topics() == ["_sql", f"_{store.groups()[0].group_id}", "large", "orders"]
+    assert store.topics() == ["_sql", f"_{store.admin.groups()[0].group_id}", "large", "orders"]
     with pytest.raises(kafkalite.ConfigError, match="own results"):
         store.sql("INSERT INTO Orders SELECT * FROM orders EMIT CHANGES")
 
@@ -248,7 +248,7 @@ def test_the_earliest_timestamp_of_a_kafka_client_can_be_queried(store: kafkalit
 def test_the_group_of_a_statement_never_expires(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
     catch_up(store, LARGE)
-    assert STATEMENT_GROUP.fullmatch(store.groups()[0].group_id)
+    assert STATEMENT_GROUP.fullmatch(store.admin.groups()[0].group_id)
 
 
 def test_the_syntax_tree_identifies_a_statement(store: kafkalite.Store) -> None:

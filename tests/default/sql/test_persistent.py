@@ -85,7 +85,7 @@ def test_drop_removes_the_query_and_keeps_the_records(store: kafkalite.Store) ->
     assert list(store.sql("SELECT item, total FROM copy")) == [("pot", 2)]
     for name in ("copy", "totals"):
         store.sql(f"DROP TABLE {name} DELETE TOPIC")
-    assert (store.topics(), store.groups(), read_latest(store, "_sql")) == (["_sql", "orders"], [], {})
+    assert (store.topics(), store.admin.groups(), read_latest(store, "_sql")) == (["_sql", "orders"], [], {})
     with pytest.raises(QueryError, match="no query"):
         store.sql("DROP TABLE totals")
     store.sql("DROP TABLE IF EXISTS totals")

@@ -40,7 +40,7 @@ def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkey
     add(store, range(6))
     running = iter(store.sql(COPY))
     next(running), next(running)
-    (name,) = [group.group_id for group in store.groups()]
+    (name,) = [group.group_id for group in store.admin.groups()]
     (before,) = read_offsets(engine_of(store), name).values()
     commit = Run._commit
 
@@ -68,7 +68,7 @@ def test_a_statement_that_retention_overtakes_stops(store: kafkalite.Store, is_r
     with pytest.raises(OffsetOutOfRangeError, match="offsets 2 to 5 of topic 't', partition 0 were removed"):
         next(running if is_running else store.sql(COPY))
     assert next(store.sql("SHOW QUERIES"))["status"] == "failed"
-    store.alter_offsets(store.groups()[0].group_id, {kafkalite.TopicPartition("t", 0): 6})
+    store.admin.alter_offsets(store.admin.groups()[0].group_id, {kafkalite.TopicPartition("t", 0): 6})
     catch_up(store, COPY)
     assert copied(store) == [0, 1, 6, 7]
     assert next(store.sql("SHOW QUERIES"))["status"] == "ok"

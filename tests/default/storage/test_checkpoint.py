@@ -100,7 +100,7 @@ def test_recovery_goes_on_from_a_checkpoint(
     for era in (1, 2):  # the same checkpoint serves again
         cut(store, monkeypatch)
         store = kafkalite.connect(path)
-        assert store.stats().era == era
+        assert store.admin.stats().era == era
         assert rows(store) == expected
         assert store.check().ok
     store.close()
@@ -114,21 +114,21 @@ def test_what_was_deleted_stays_so_where_only_the_cleaner_knows_it(
     store = kafkalite.connect(path)
     store.topic("t").append(b"a")
     store.topic("gone").append(b"b")
-    store.alter_offsets("gone", {kafkalite.TopicPartition("t", 0): 1})
+    store.admin.alter_offsets("gone", {kafkalite.TopicPartition("t", 0): 1})
     take(store)
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     for number in range(12):
         store.topic("large").append(bytes(6000))
         if number == 4:
-            store.delete_group("gone")
+            store.admin.delete_group("gone")
             store.delete_topic("gone")
     store.delete_topic("large")
-    store.alter_offsets("kept", {kafkalite.TopicPartition("t", 0): 1})
+    store.admin.alter_offsets("kept", {kafkalite.TopicPartition("t", 0): 1})
     cleaner_of(engine_of(store)).clean()
-    assert store.stats().segments <= 3
+    assert store.admin.stats().segments <= 3
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:
-        assert (store.topics(), [group.group_id for group in store.groups()]) == (["t"], ["kept"])
+        assert (store.topics(), [group.group_id for group in store.admin.groups()]) == (["t"], ["kept"])
         assert store.check().ok
     assert recoveries == [True]
 

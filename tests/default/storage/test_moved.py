@@ -59,7 +59,7 @@ def test_a_moved_store_goes_on_and_never_touches_the_new_one_at_its_old_path(
     assert values(new) == of_new
     assert old.check().ok
     background.finish(60)  # it may be preparing the next segment
-    stats, extents = old.stats(), engine_of(old).journal.segments.extents()
+    stats, extents = old.admin.stats(), engine_of(old).journal.segments.extents()
     assert stats.segments == sum(extent.header is not None for extent in extents)  # a prepared one has none
     assert stats.journal_bytes == sum(extent.size for extent in extents)
     old.backup(tmp_path / "copy.klite")

@@ -31,17 +31,17 @@ def test_keys_are_derived_as_the_standard_says() -> None:
 
 def test_users_outlive_the_index_and_are_in_backups(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     with open_store(path) as store:
-        store.add_user("bob", "old")
-        store.add_user("alice", "wonder land é")
-        store.add_user("gone", "x")
-        store.add_user("bob", "builder")
-        store.delete_user("gone")
+        store.admin.add_user("bob", "old")
+        store.admin.add_user("alice", "wonder land é")
+        store.admin.add_user("gone", "x")
+        store.admin.add_user("bob", "builder")
+        store.admin.delete_user("gone")
         index = engine_of(store).place.index
         store.backup(path.with_name("copy" + path.suffix))
     index.unlink()
     for place in (path, path.with_name("copy" + path.suffix)):
         store = open_store(place)
-        assert store.users() == ["alice", "bob"]
+        assert store.admin.users() == ["alice", "bob"]
         assert proof_is(store, "alice", "wonder land é")
         assert proof_is(store, "bob", "builder")
         assert not proof_is(store, "bob", "old")
@@ -50,7 +50,7 @@ def test_users_outlive_the_index_and_are_in_backups(path: Path, open_store: Call
 
 def test_the_password_stands_nowhere(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     with open_store(path) as store:
-        store.add_user("alice", "correct horse")
+        store.admin.add_user("alice", "correct horse")
         assert "correct" not in repr(users.credentials(engine_of(store), "alice"))
         files = [path, *path.parent.rglob("*")]
         found = b"".join(file.read_bytes() for file in files if file.is_file())
@@ -61,7 +61,7 @@ def test_the_password_stands_nowhere(path: Path, open_store: Callable[..., kafka
 @pytest.mark.parametrize("name", ["", "two words", "é", "a" * 250, "a\0b", None])
 def test_a_name_that_is_not_valid_is_refused(open_store: Callable[..., kafkalite.Store], name: str) -> None:
     with pytest.raises(kafkalite.ConfigError, match="user name"):
-        open_store(":memory:").add_user(name, "secret")
+        open_store(":memory:").admin.add_user(name, "secret")
 
 
 @pytest.mark.parametrize("password", ["", "a\0secret", "secret\n", "secret\udcff", b"secret"])
@@ -69,7 +69,7 @@ def test_a_password_that_is_not_valid_is_refused_unseen(
     open_store: Callable[..., kafkalite.Store], password: str
 ) -> None:
     with pytest.raises(kafkalite.ConfigError, match="password of user 'alice'") as caught:
-        open_store(":memory:").add_user("alice", password)
+        open_store(":memory:").admin.add_user("alice", password)
     assert "secret" not in str(caught.value)
 
 
@@ -77,4 +77,4 @@ def test_deleting_nobody_is_an_error(open_store: Callable[..., kafkalite.Store])
     store = open_store(":memory:")
     for name in ("alice", "a" * 10_000):
         with pytest.raises(kafkalite.ConfigError, match=r"no user .a|is not valid"):
-            store.delete_user(name)
+            store.admin.delete_user(name)

@@ -61,7 +61,7 @@ async def main() -> None:
             assert_type(await group.lag(), dict[TopicPartition, int])
         assert_type(store.consumer_group("g", "orders"), aio.ConsumerGroup[bytes, bytes | None])
         assert_type(store.consumer_group("g", re.compile("o.*"), key=str, value=int), aio.ConsumerGroup[str, int])
-        assert_type(await store.groups(), list[kafkalite.GroupInfo])
+        assert_type(await store.admin.groups(), list[kafkalite.GroupInfo])
 
         await shared(store, orders)
         async with store.producer(transactional_id="t") as producer, producer.transaction(group) as tx:

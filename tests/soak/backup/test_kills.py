@@ -44,7 +44,7 @@ def write(path: str, acks: str, round_number: int, durability: str) -> None:
             with store.transaction() as transaction:
                 for topic in (orders, copies):
                     transaction.send(topic, b"%d %d" % (round_number, number))
-            store.alter_offsets("billing", {ORDERS: number + 1})
+            store.admin.alter_offsets("billing", {ORDERS: number + 1})
             acknowledged.append(number, clock.now_ms())
             noise.append(os.urandom(10_000))
             if not number % 50:
@@ -69,7 +69,7 @@ def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tupl
         for child in draw.sample([writer, uploader], 2):
             child.kill()
     with kafkalite.connect(path, create=False) as store:
-        reported_ms = clock.now_ms() - 1000 * store.stats().backup_lag_seconds
+        reported_ms = clock.now_ms() - 1000 * store.admin.stats().backup_lag_seconds
     return dict(acks.read()), reported_ms
 
 
@@ -89,7 +89,7 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
             assert store.check().ok
             found = [one.value for one in store.topic("orders").read()]
             assert found == [one.value for one in store.topic("copies").read()]
-            offsets = [one.committed for group in store.groups() for one in group.partitions]
+            offsets = [one.committed for group in store.admin.groups() for one in group.partitions]
         assert len(history) <= len(found) <= max(acknowledged, default=len(history) - 1) + 2
         history += [b"%d %d" % (number, offset) for offset in range(len(history), len(found))]
         assert found == history

@@ -24,7 +24,7 @@ def test_kafka_acls_and_kafka_configs(tmp_path: Path) -> None:
     login = tmp_path / "client.properties"
     login.write_text(LOGIN)
     with kafkalite.connect(":memory:") as store:
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
         with kafkalite.serve(store, port=0, super_users="User:alice") as server:
 
             def run(tool: str, options: str) -> str:
@@ -34,14 +34,14 @@ def test_kafka_acls_and_kafka_configs(tmp_path: Path) -> None:
 
             acls, configs = "org.apache.kafka.tools.AclCommand", "kafka.admin.ConfigCommand"
             run(acls, "--add --allow-principal User:bob --consumer --topic orders --group billing")
-            assert store.acls() == [
+            assert store.admin.acls() == [
                 Acl("User:bob", "READ", "GROUP", "billing"),
                 Acl("User:bob", "DESCRIBE", "TOPIC", "orders"),
                 Acl("User:bob", "READ", "TOPIC", "orders"),
             ]
             assert "principal=User:bob, host=*, operation=READ, permissionType=ALLOW" in run(acls, "--list")
             run(acls, "--remove --force --topic orders")
-            assert store.acls() == [Acl("User:bob", "READ", "GROUP", "billing")]
+            assert store.admin.acls() == [Acl("User:bob", "READ", "GROUP", "billing")]
 
             bob = "--entity-type users --entity-name bob --entity-type clients --entity-default"
             run(configs, f"--alter {bob} --add-config consumer_byte_rate=2048")

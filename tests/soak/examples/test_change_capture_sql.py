@@ -128,7 +128,7 @@ def ends(store: kafkalite.Store) -> dict[str, int]:
 
 def positions(store: kafkalite.Store) -> dict[str, int]:
     """Return the sum of each query's committed offsets."""
-    groups = [group for group in store.groups() if group.group_id.startswith("sql-")]
+    groups = [group for group in store.admin.groups() if group.group_id.startswith("sql-")]
     return {group.group_id.split("-")[1]: sum(one.committed or 0 for one in group.partitions) for group in groups}
 
 

@@ -35,7 +35,7 @@ def digests(found: Rows) -> dict[tuple[str, int], tuple[int, str]]:
 
 def unread(store: kafkalite.Store) -> Rows:
     """The records that the group of `READ` has not read yet."""
-    (group,) = [group for group in store.groups() if group.group_id == "billing"]
+    (group,) = [group for group in store.admin.groups() if group.group_id == "billing"]
     topic = store.topic("orders")
     return {
         ("orders", one.partition): [
@@ -89,7 +89,7 @@ def test_there_and_back_with_kills(broker: str, tmp_path: Path, seed: int) -> No
         writer.kill()
         reader.kill()
     with kafkalite.connect(source) as store, kafkalite.connect(cluster) as copy:
-        store.groups()  # commits what the dead reader had confirmed
+        store.admin.groups()  # commits what the dead reader had confirmed
         for _ in range(2):
             assert Mirror(source, cluster).run(until="end").lag == 0
             assert digests(rows(copy)) == digests(rows(store))

@@ -137,7 +137,7 @@ def finish(path: Path, notes: Path) -> dict[str, int]:
                     break
         copied = Counter(tuple(map(int, record.value.split())) for record in target.read())
         assert store.check().ok
-        stats = store.stats()
+        stats = store.admin.stats()
     missing = everything - set(consumed)
     assert not missing, f"no consumer saw {len(missing)} records: {sorted(missing)[:20]}"
     missing = everything - set(shared)

@@ -41,7 +41,7 @@ with kafkalite.connect(sys.argv[1], config={"security.protocol": "SSL", "ssl.ca.
     table = store.topic("table", key_index=True)
     table.append(b"value", key=b"key", expected_key_offset=-1)
     assert table.get(b"key").value == b"value"
-    assert store.stats()
+    assert store.admin.stats()
 """
 """Uses each extension API."""
 

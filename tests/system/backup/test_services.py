@@ -45,7 +45,7 @@ def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
     if name == "serve":
         options = ["--port", "0", "--backup", url, "--backup-interval", "1h"]
     with kafkalite.connect(path) as store, command(name, path, *options) as child:
-        until(lambda: store.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
+        until(lambda: store.admin.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
         store.topic("orders").append(b"last")
         child.signal(signal.SIGTERM)
         child.succeed()
@@ -60,7 +60,7 @@ def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:
     if name == "serve":
         options = ["--port", "0", "--backup", bucket.as_uri(), "--backup-interval", "1h"]
     with kafkalite.connect(path) as store, command(name, path, *options) as child:
-        until(lambda: store.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
+        until(lambda: store.admin.stats().backup_lag_bytes == 0 and "Ctrl-C" in "".join(child.complaints))
         bucket.rename(tmp_path / "moved")
         bucket.write_text("not a directory")
         store.topic("orders").append(b"last")
@@ -72,7 +72,7 @@ def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:
 def test_the_loser_of_a_race_exits_with_an_error(tmp_path: Path) -> None:
     url, path = (tmp_path / "bucket").as_uri(), tmp_path / "shop.klite"
     with kafkalite.connect(path) as store, command("backup", path, url, "--follow", "--interval", "20ms") as child:
-        until(lambda: store.stats().backup_lag_bytes == 0)
+        until(lambda: store.admin.stats().backup_lag_bytes == 0)
         with kafkalite.connect(restore(url, tmp_path / "new.klite").path) as new:
             new.topic("orders").append(b"new")
             Uploader(new, url).sync()
@@ -141,8 +141,8 @@ def test_a_silent_bucket_delays_no_append_and_fills_no_disk(tmp_path: Path, monk
                 orders.append(bytes(100_000))
             orders.delete_records(orders.end_offsets())
             store.compact()
-            assert store.stats().segments <= 2
-            assert store.stats().backup_lag_bytes
+            assert store.admin.stats().segments <= 2
+            assert store.admin.stats().backup_lag_bytes
             assert thread.is_alive()
             silent.close()
         thread.join()
@@ -157,9 +157,9 @@ def test_an_uploader_starts_while_the_bucket_is_down(
         with Uploader(store, "s3://b/shop") as uploader:
             until(lambda: "the backup is behind" in caplog.text)
             assert uploader.error is None
-            assert store.stats().backup_lag_bytes
+            assert store.admin.stats().backup_lag_bytes
             uploader.close(None)
-        assert store.stats().backup_lag_bytes is None  # the URL has never worked
+        assert store.admin.stats().backup_lag_bytes is None  # the URL has never worked
     assert "hunter" not in caplog.text.lower()
 
 
@@ -170,7 +170,7 @@ def test_each_leader_continues_the_backup(tmp_path: Path) -> None:
 
     def lag(name: str) -> int | None:
         with kafkalite.connect(tmp_path / name, create=False, read_only=True) as store:
-            return store.stats().backup_lag_bytes
+            return store.admin.stats().backup_lag_bytes
 
     with replicas(tmp_path, "--backup", url, "--backup-interval", "50ms") as hosts:
         for number in range(3):

@@ -32,7 +32,7 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0", "-c", "num.partitions=2"]
     command += ["--registry-port", "0", "-c", "super.users=User:ANONYMOUS"]
     with kafkalite.connect(path) as store:
-        store.add_acls(kafkalite.Acl("User:bob", "READ", "TOPIC", "orders"))
+        store.admin.add_acls(kafkalite.Acl("User:bob", "READ", "TOPIC", "orders"))
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as process:
         assert process.stderr is not None
         registry = re.search(r"the schema registry is at (http://127\.0\.0\.1:\d+)", process.stderr.readline())
@@ -52,7 +52,7 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
 
 def test_its_log_says_why_a_client_was_refused(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as process:
         assert process.stderr is not None

@@ -166,7 +166,7 @@ def test_consume(
         member.signal(signal.SIGTERM)
         member.wait()
         assert sorted(member.lines) == sorted(values)
-    (group,) = [group for group in store.groups() if group.group_id == client]
+    (group,) = [group for group in store.admin.groups() if group.group_id == client]
     assert (group.state, group.lag) == ("Empty", 0)
 
 
@@ -255,7 +255,7 @@ def test_transact(client: str, tools: Tools, store: kafkalite.Store, server: Ser
     for topic in topics[1:]:
         assert [record.value for record in topic.read()] == given
         assert topic.end_offsets()[0] > 2 * len(given), "nothing was aborted"
-        assert next(group for group in store.groups() if group.group_id == topic.name).state == "Empty"
+        assert next(group for group in store.admin.groups() if group.group_id == topic.name).state == "Empty"
 
 
 @pytest.mark.parametrize("client", cells("administrate"))

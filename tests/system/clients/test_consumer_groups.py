@@ -65,7 +65,7 @@ class Group:
         """Wait until all that was sent is read."""
         deadline = Deadline(PATIENCE_S)
         while not self.sent <= self.read().keys():
-            assert not deadline.passed(), (sorted(self.sent - self.read().keys())[:9], self._store.groups())
+            assert not deadline.passed(), (sorted(self.sent - self.read().keys())[:9], self._store.admin.groups())
             time.sleep(0.05)
         return self.read()
 

@@ -66,7 +66,7 @@ class Group:
             threading.Event().wait(0.1)
 
     def info(self) -> kafkalite.GroupInfo | None:
-        return next((one for one in self._store.groups() if one.group_id == GROUP), None)
+        return next((one for one in self._store.admin.groups() if one.group_id == GROUP), None)
 
     def settle(self, kind: str) -> None:
         """Wait until the group has this type, and each member and each partition has had a new record."""

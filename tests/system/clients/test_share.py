@@ -73,7 +73,7 @@ def start(request: pytest.FixtureRequest, server: Server, tmp_path_factory: pyte
 
 
 def lag(store: kafkalite.Store, name: str) -> int:
-    return next(group.lag for group in store.groups() if group.group_id == name)
+    return next(group.lag for group in store.admin.groups() if group.group_id == name)
 
 
 def test_each_record_is_handled_though_a_worker_is_killed(
@@ -125,5 +125,5 @@ def test_a_worker_accepts_releases_and_rejects(
     worker.signal(signal.SIGTERM)
     worker.wait()
     assert worker.lines == ["1 accept 1", "1 release 2", "1 reject 3", "2 release 2"]
-    (group,) = [group for group in store.groups() if group.group_id == name]
+    (group,) = [group for group in store.admin.groups() if group.group_id == name]
     assert (group.state, group.lag) == ("Empty", 0)

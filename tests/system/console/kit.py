@@ -100,7 +100,7 @@ def fill(store: kafkalite.Store, *, can_schedule: bool = True) -> None:
             pass
     for group, share in ("billing", 0.9), ("statistics", 0.5):
         offsets = {kafkalite.TopicPartition("flights", n): int(end * share) for n, end in topic.end_offsets().items()}
-        store.alter_offsets(group, offsets)
+        store.admin.alter_offsets(group, offsets)
     if can_schedule:
         calls = store.topic("boarding-calls", value=kafkalite.JSON)
         for number, (value, key, _) in enumerate(flights()[:3], start=1):

@@ -41,7 +41,7 @@ def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
         headers = [(MARKUP, MARKUP.encode()), *letter_headers(("orders", 0), 0, MARKUP, 1, MARKUP)]
         store.topic("constructor").append(value, key=MARKUP.encode(), headers=headers)
         store.topic("constructor").append(value, key=MARKUP.encode(), delay=3600)
-        store.alter_offsets(MARKUP, {TopicPartition("constructor", 0): 0})
+        store.admin.alter_offsets(MARKUP, {TopicPartition("constructor", 0): 0})
         key = json.dumps({"keytype": "SCHEMA", "subject": MARKUP, "version": 1})
         store.topic("_schemas").append(json.dumps(schema).encode(), key=key.encode())
         store.topic("_schemas").append(json.dumps(schema).encode(), key=key.replace("?%", r"\ud800").encode())
@@ -172,7 +172,7 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
         wide = store.topic("wide", partitions=10_000)
         for number in range(10_000):
             wide.append(b"value %d." % number, partition=number, timestamp_ms=number)
-        store.alter_offsets("readers", {TopicPartition("wide", number): 0 for number in range(10_000)})
+        store.admin.alter_offsets("readers", {TopicPartition("wide", number): 0 for number in range(10_000)})
         with console(path, "--write") as url, bounded_page(browser, url) as page:
             follow(page, "wide")
             click(page, "Load more")
@@ -190,7 +190,7 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
             page.get_by_text("skips 10,000 offsets").wait_for()
             click(page, "Reset offsets")
             page.get_by_text("Reset 10,000 partitions of readers.").wait_for()
-        assert store.groups("readers")[0].lag == 0
+        assert store.admin.groups("readers")[0].lag == 0
 
 
 def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:

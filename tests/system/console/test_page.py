@@ -287,7 +287,7 @@ def test_a_topic_is_altered(site: Site) -> None:
 def test_a_topic_is_deleted_after_its_name_is_typed(site: Site) -> None:
     store = site.store
     store.topic("taxis", partitions=5).append(b"N14228")
-    store.alter_offsets("ground-crew", {kafkalite.TopicPartition("taxis", 1): 0})
+    store.admin.alter_offsets("ground-crew", {kafkalite.TopicPartition("taxis", 1): 0})
     with site.open("#topics/taxis") as page:
         expect(page.locator(".tabs a", has_text="Groups")).to_have_text("Groups1")
         click(page, "Delete topic")
@@ -337,7 +337,7 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
 
 def test_offsets_are_reset_after_a_preview(site: Site) -> None:
     def committed() -> dict[int, int | None]:
-        return {one.partition: one.committed for one in site.store.groups("billing")[0].partitions}
+        return {one.partition: one.committed for one in site.store.admin.groups("billing")[0].partitions}
 
     before, since = committed(), 1_358_208_000_000  # January 15
     earlier = Counter(one.partition for one in site.store.topic("flights").read() if one.timestamp_ms < since)

@@ -46,7 +46,7 @@ def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
 
 
 def committed(store: kafkalite.Store, name: str) -> list[int]:
-    return [one.committed or 0 for one in store.groups(name)[0].partitions]
+    return [one.committed or 0 for one in store.admin.groups(name)[0].partitions]
 
 
 @not_on_clusters

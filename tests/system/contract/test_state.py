@@ -58,9 +58,9 @@ def test_competing_processes_that_are_killed_count_every_record(store: kafkalite
             workers[victim].kill()
             workers[victim] = start(victim)
         try:
-            until(lambda: not store.groups("counter")[0].lag)
+            until(lambda: not store.admin.groups("counter")[0].lag)
         except AssertionError as error:
-            error.add_note(f"{store.groups('counter')}\n{[(one.lines[-3:], one.complaints) for one in workers]}")
+            error.add_note(f"{store.admin.groups('counter')}\n{[(one.lines[-3:], one.complaints) for one in workers]}")
             raise
     assert as_dict(counts) == Counter(PAGES)
     print(f"kills: {KILLS}, counted: {len(PAGES)},", dict(Counter(line for one in started for line in one.lines)))

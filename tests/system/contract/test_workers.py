@@ -37,7 +37,7 @@ def test_workers_end_when_all_partitions_are_handled(store: kafkalite.Store, nam
     given = numbered(7, 15)
     store.consumer_group(name, fill(store, *given)).run(handlers.handle_very_slowly, workers=4, until="end")
     assert handled() == [value for partition in given for value in partition]
-    assert [one.members for one in store.groups() if one.group_id == name] == [()]
+    assert [one.members for one in store.admin.groups() if one.group_id == name] == [()]
 
 
 @pytest.mark.full

@@ -22,7 +22,7 @@ def run_the_shops_tests(url: str) -> None:
 def test_on_a_file(tmp_path: Path) -> None:
     run_the_shops_tests(str(tmp_path / "shop.klite"))
     with kafkalite.connect(tmp_path / "shop.klite", create=False) as store:
-        assert [(group.group_id, group.state) for group in store.groups()] == [("workers", "Empty")]
+        assert [(group.group_id, group.state) for group in store.admin.groups()] == [("workers", "Empty")]
         assert store.check().ok
 
 

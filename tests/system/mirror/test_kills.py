@@ -66,7 +66,7 @@ def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kill
         writer.kill()
         reader.kill()
     with kafkalite.connect(source) as store:
-        store.groups()  # commits what the dead reader had confirmed
+        store.admin.groups()  # commits what the dead reader had confirmed
     assert Mirror(source, target).run(until="end").lag == 0
     with kafkalite.connect(source) as store, kafkalite.connect(target) as copy:
         assert rows(copy) == rows(store)

@@ -45,7 +45,7 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
         consumer.close()
         server.kill()
         assert sorted(received) == sorted(record.value for record in topic.read()) == sorted(values)
-        assert store.groups("g")[0].lag == 0
+        assert store.admin.groups("g")[0].lag == 0
         assert store.check().ok
 
 

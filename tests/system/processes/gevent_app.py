@@ -110,7 +110,7 @@ def heartbeats(store: Any) -> None:
     with store.consumer_group("billing", topic, auto_commit_interval_ms=50) as group:
         records = iter(group)
         assert [next(records).value, next(records).value] == [1, 2]
-        while not any(one.committed for one in store.groups("billing")[0].partitions):
+        while not any(one.committed for one in store.admin.groups("billing")[0].partitions):
             gevent.sleep(0.01)
 
 

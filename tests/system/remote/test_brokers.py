@@ -31,7 +31,7 @@ def test_an_older_server_is_asked_for_metadata(open_store: OpenStore, monkeypatc
         kafkalite.connect(f"kafka://{server.bootstrap}") as store,
     ):
         store.topic("t", partitions=2)
-        assert (store.topics(), store.brokers()) == (["t"], [BrokerInfo(1, server.bootstrap, True, 2, 2, 2)])
+        assert (store.topics(), store.admin.brokers()) == (["t"], [BrokerInfo(1, server.bootstrap, True, 2, 2, 2)])
 
 
 @pytest.mark.full
@@ -50,7 +50,7 @@ def test_a_replicated_store_agrees_with_cluster_status(tmp_path: Path) -> None:
                     )
                     for number, (address, row) in enumerate(zip(addresses, rows, strict=True), 1)
                 ]  # fmt: skip
-                return sum(row.in_sync for row in rows) == online and store.brokers() == expected
+                return sum(row.in_sync for row in rows) == online and store.admin.brokers() == expected
 
             until(agrees)
 
@@ -104,11 +104,11 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
         last = stack.enter_context(contextlib.ExitStack())
         list(pool.map(contextlib.ExitStack.enter_context, (stack, stack, last), brokers))  # each waits for a quorum
         store = stack.enter_context(kafkalite.connect(f"kafka://127.0.0.1:{ports[0]}"))
-        until(lambda: len(store.brokers()) == 3)
+        until(lambda: len(store.admin.brokers()) == 3)
         topic = store.topic("t", partitions=4, max_message_bytes=9000, config={"segment.ms": 60_000})
         topic.append(b"old", partition=0, timestamp_ms=1000)
         topic.append(b"new", partition=0, timestamp_ms=3000)
-        assert store.brokers() == described(online=3)
+        assert store.admin.brokers() == described(online=3)
 
         found = {one.name: one for one in topic.describe_settings()}
         printed = re.findall(
@@ -122,8 +122,8 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
         assert tool(f"{TOOLS}.GetOffsetShell", "--time", "2000").split() == [f"t:0:{offset}"]
 
         last.close()
-        until(lambda: not store.brokers()[2].is_online and not store.brokers()[2].in_sync_count)
-        assert store.brokers() == described(online=2)
+        until(lambda: not store.admin.brokers()[2].is_online and not store.admin.brokers()[2].in_sync_count)
+        assert store.admin.brokers() == described(online=2)
 
 
 @pytest.mark.full

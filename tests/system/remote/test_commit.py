@@ -61,4 +61,4 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
             commit(b"output", 1)
         with pytest.raises(kafkalite.FencedMemberError):
             commit(b"zombie", 2)
-    assert (values(store), store.groups("g")[0].partitions[0].committed) == ([b"input", b"output"], 1)
+    assert (values(store), store.admin.groups("g")[0].partitions[0].committed) == ([b"input", b"output"], 1)

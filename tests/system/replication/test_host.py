@@ -306,9 +306,9 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports[name]}") as cluster:
         topic = cluster.topic("t")
         topic.append(b"x")
-        assert (topic.end_offsets(), cluster.groups("g")[0].lag) == ({0: 1}, 0)
+        assert (topic.end_offsets(), cluster.admin.groups("g")[0].lag) == ({0: 1}, 0)
         hosts.stop(name)
-        assert (topic.end_offsets(), cluster.groups("g")[0].lag) == ({0: 1}, 0)
+        assert (topic.end_offsets(), cluster.admin.groups("g")[0].lag) == ({0: 1}, 0)
     until(lambda: len(hosts.node("b").record.in_sync) == 2)
     with hosts.client("b") as client:
         found = client.call(METADATA, MetadataRequest(topics=None))

@@ -93,7 +93,7 @@ def test_a_cluster_that_stops_leaves_a_complete_backup(tmp_path: Path, is_depose
     with replicas(tmp_path, "--backup", url, "--backup-interval", "1h") as hosts:
         leader = hosts.leader()
         with kafkalite.connect(hosts.url) as store:
-            until(lambda: store.stats().backup_lag_bytes == 0)
+            until(lambda: store.admin.stats().backup_lag_bytes == 0)
             store.topic("t").append(b"last")
         for name in sorted(NAMES, key=leader.__eq__ if is_deposed else leader.__ne__):
             if is_deposed and name == leader:

@@ -53,7 +53,7 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
     certificate = make_secret(tmp_path / "cluster.pem", ["127.0.0.1"])
     with kafkalite.connect(tmp_path / "a") as store:
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
     (tmp_path / "login").write_text("sasl.mechanism=SCRAM-SHA-256\nsasl.username=alice\nsasl.password=secret\n")
     command = [sys.executable, "-m", "kafkalite", "cluster", "run", "--peers", peers, "--etcd", etcd]
     command += ["--secret", str(tmp_path / "cluster.pem"), "--command-config", str(tmp_path / "login")]

@@ -115,7 +115,7 @@ def test_a_host_that_others_reach_needs_a_secret_and_a_user(tmp_path: Path, secr
     with kafkalite.connect(tmp_path / "a") as store:
         with pytest.raises(ConfigError, match="kafkalite user add"):
             host._check(store, None, is_first=True)
-        store.add_user("alice", "password")  # which a replicated store would refuse
+        store.admin.add_user("alice", "password")  # which a replicated store would refuse
         host._check(store, None, is_first=True)
 
 

@@ -143,10 +143,10 @@ class Client:
 def audit(store: kafkalite.Store, server: Server, copy: Path) -> None:
     """Everything that lists or cleans still works."""
     assert store.compact().problems == ()
-    for group in store.groups():
+    for group in store.admin.groups():
         assert group.lag >= 0
     assert list(metrics.StoreCollector(store).collect())
-    store.stats()
+    store.admin.stats()
     for name in store.topics():
         for _ in store.topic(name).read(until=dict(store.topic(name).end_offsets())):
             pass
@@ -185,7 +185,7 @@ def test_extreme_values_in_plausible_requests_break_nothing(
             if number % AUDIT_EVERY == AUDIT_EVERY - 1:
                 audit(store, server, tmp_path / f"copy-{number}.klite")
         wire.socket.close()
-    for group in store.groups():  # an embedded member continues from whatever a client has committed
+    for group in store.admin.groups():  # an embedded member continues from whatever a client has committed
         with contextlib.suppress(kafkalite.ConfigError), store.consumer_group(group.group_id, "log") as member:
             member.poll(timeout=0)
     assert not caplog.records, caplog.text

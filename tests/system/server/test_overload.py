@@ -299,7 +299,7 @@ def test_one_more_item_is_refused(tmp_path: Path) -> None:
 def test_strangers_and_members_leave_descriptors_for_the_store(tmp_path: Path) -> None:
     with kafkalite.connect(f"{tmp_path}/shop/", segment_bytes=1 << 19, durability="none") as store:
         store.topic("other")
-        store.add_user("alice", "secret")
+        store.admin.add_user("alice", "secret")
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1], before[1]))
     with served(tmp_path / "shop") as (pid, connect), contextlib.ExitStack() as strangers:

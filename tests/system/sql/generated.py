@@ -247,7 +247,7 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
             for _ in range(chance.randrange(5) if rounds_left else 1000):
                 if run.lag:
                     run.step()
-        (group,) = store.groups()
+        (group,) = store.admin.groups()
         if not (run.lag and query.is_final and case.topic.partition_count > 1):  # then windows close later
             ends = {one.partition: one.committed or 0 for one in group.partitions}
             found, expected = case.applied(), case.expected(ends)

@@ -63,7 +63,7 @@ def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: i
                 child.send_signal(signal.SIGKILL)
                 child.wait()
                 child.stdout.close()
-            interrupted += any(group.lag for group in store.groups())
+            interrupted += any(group.lag for group in store.admin.groups())
         assert interrupted > TURNS / 4
         catch_up(store, LARGE)
         catch_up(store, TOTALS)

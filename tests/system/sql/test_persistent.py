@@ -76,7 +76,7 @@ def test_a_query_that_has_read_nothing_can_change_freely(store: kafkalite.Store)
     store.sql(f"CREATE OR REPLACE {TOTALS}")
     add(store, 2)
     run(store)
-    assert (list(store.sql("SELECT item, total FROM totals")), len(store.groups())) == ([("tea", 2)], 1)
+    assert (list(store.sql("SELECT item, total FROM totals")), len(store.admin.groups())) == ([("tea", 2)], 1)
 
 
 @pytest.mark.parametrize(

@@ -30,17 +30,17 @@ def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
 
 
 def test_partition_without_an_offset_lags_by_all_that_it_holds(store: kafkalite.Store) -> None:
-    store.alter_offsets("g", {ZERO: 1})
-    (info,) = store.groups()
+    store.admin.alter_offsets("g", {ZERO: 1})
+    (info,) = store.admin.groups()
     assert [(one.committed, one.end, one.lag) for one in info.partitions] == [(1, 2, 1), (None, 1, None)]
-    assert (info.lag, store.groups("g")) == (2, [info])
+    assert (info.lag, store.admin.groups("g")) == (2, [info])
 
 
 def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
     """A Kafka client's transaction ends with a marker, which takes an offset and is no record."""
     marker = control.encode(control.COMMIT, producer_id=5, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
     engine_of(store).commit(Operation([Append(store.topic("t")._state.log_id(0), marker)]))
-    store.alter_offsets("g", {ZERO: 2, ONE: 1})
+    store.admin.alter_offsets("g", {ZERO: 2, ONE: 1})
     assert [(one.committed, one.end, one.lag) for one in describe_group(engine_of(store), "g").partitions] == [
         (2, 3, 0), (1, 1, 0),
     ]  # fmt: skip
@@ -54,7 +54,7 @@ def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
 
 def test_offset_of_a_deleted_topic_is_not_that_of_the_next_one_of_its_name(store: kafkalite.Store) -> None:
     store.topic("u")
-    store.alter_offsets("g", {ZERO: 2, TopicPartition("u", 0): 0})
+    store.admin.alter_offsets("g", {ZERO: 2, TopicPartition("u", 0): 0})
     store.delete_topic("t")
     assert [one.topic for one in describe_group(engine_of(store), "g").partitions] == ["u"]
     store.topic("t").append(b"new")
@@ -84,7 +84,7 @@ def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalit
         (member,) = info.members
         assert (info.state, member.client_id, member.partitions) == ("Stable", "desk", (ZERO, ONE))
         assert {one.owner for one in info.partitions} == {member.member_id}
-        for refused in (lambda: store.alter_offsets("g", {ZERO: 0}), lambda: store.delete_group("g")):
+        for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
             with pytest.raises(GroupNotEmptyError, match=member.member_id):
                 refused()
     info = describe_group(engine_of(store), "g")
@@ -93,12 +93,12 @@ def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalit
 
 def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Store) -> None:
     with pytest.raises(kafkalite.OffsetOutOfRangeError, match="offsets 0 to 1"):
-        store.alter_offsets("g", {ZERO: 1, ONE: 5})
+        store.admin.alter_offsets("g", {ZERO: 1, ONE: 5})
     with pytest.raises(kafkalite.UnknownTopicError):
-        store.alter_offsets("g", {ZERO: 1, TopicPartition("nowhere", 0): 0})
+        store.admin.alter_offsets("g", {ZERO: 1, TopicPartition("nowhere", 0): 0})
     with pytest.raises(kafkalite.UnknownPartitionError):
-        store.alter_offsets("g", {ZERO: 1, TopicPartition("t", 9): 0})
-    assert store.groups() == []
+        store.admin.alter_offsets("g", {ZERO: 1, TopicPartition("t", 9): 0})
+    assert store.admin.groups() == []
 
 
 def progress(store: kafkalite.Store) -> list[tuple[int | None, int | None, int | None]]:
@@ -106,14 +106,14 @@ def progress(store: kafkalite.Store) -> list[tuple[int | None, int | None, int |
 
 
 def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) -> None:
-    store.alter_offsets("a", {ZERO: 1})
+    store.admin.alter_offsets("a", {ZERO: 1})
     with store.share_group("g", ["t"]) as group:
         first = min(group.poll())
         assert progress(store) == [(0, 2, 2), (0, 1, 1)]
         group.accept(first)
         group.commit()
         assert progress(store) == [(1, 1, 1), (0, 1, 1)]
-        consumers, queue = store.groups()
+        consumers, queue = store.admin.groups()
         assert (consumers.type, queue.type, queue.state, queue.lag) == ("Consumer", "Share", "Stable", 2)
         assert [one.partitions for one in queue.members] == [(ZERO, ONE)]
     assert progress(store) == [(1, 0, 1), (0, 0, 1)]
@@ -136,26 +136,26 @@ def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkal
 def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store: kafkalite.Store) -> None:
     def values() -> list[bytes | None]:
         with store.share_group("g", ["t"]) as group:
-            for refused in (lambda: store.alter_offsets("g", {ZERO: 0}), lambda: store.delete_group("g")):
+            for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
                 with pytest.raises(GroupNotEmptyError, match="'g' has members, share-"):
                     refused()
             return sorted(record.value for record in group.records())
 
     assert values() == [b"a", b"b", b"c"]
-    store.alter_offsets("g", {ZERO: 1})
+    store.admin.alter_offsets("g", {ZERO: 1})
     assert progress(store) == [(1, 0, 1), (1, 0, 0)]
     assert values() == [b"b"]
-    store.delete_group("g")
-    assert store.groups() == []
+    store.admin.delete_group("g")
+    assert store.admin.groups() == []
     assert values() == [b"a", b"b", b"c"]
 
 
 def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -> None:
     with store.consumer_group("g", "t") as group:
         assert sum(1 for _ in group.records()) == 3
-    store.delete_group("g")
-    assert store.groups() == []
-    for gone in (lambda: store.delete_group("g"), lambda: describe_group(engine_of(store), "g")):
+    store.admin.delete_group("g")
+    assert store.admin.groups() == []
+    for gone in (lambda: store.admin.delete_group("g"), lambda: describe_group(engine_of(store), "g")):
         with pytest.raises(GroupNotFoundError, match="there is no group 'g'"):
             gone()
     with store.consumer_group("g", "t") as group:
@@ -163,6 +163,6 @@ def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -
 
 
 def test_names_that_no_group_can_have_are_refused(store: kafkalite.Store) -> None:
-    for call in (lambda: describe_group(engine_of(store), ""), lambda: store.alter_offsets("x" * 250, {})):
+    for call in (lambda: describe_group(engine_of(store), ""), lambda: store.admin.alter_offsets("x" * 250, {})):
         with pytest.raises(kafkalite.InvalidGroupIdError):
             call()

@@ -14,13 +14,13 @@ FIRST = TopicPartition("t", 0)
 
 def left(store: kafkalite.Store) -> set[str]:
     store.compact()
-    return {one.group_id for one in store.groups()}
+    return {one.group_id for one in store.admin.groups()}
 
 
 def test_offsets_are_kept_by_default(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     store = open_store(tmp_path / "s.klite")
     store.topic("t")
-    store.alter_offsets("g", {FIRST: 0})
+    store.admin.alter_offsets("g", {FIRST: 0})
     manual_clock.jump(1000 * DAY)
     assert left(store) == {"g"}
 
@@ -34,14 +34,14 @@ def test_only_abandoned_groups_expire(open_store: Open, tmp_path: Path, manual_c
         with store.consumer_group(name, topic) as group:
             assert len(list(group.records(until="end"))) == 1
     for name in ("commits", statement):
-        store.alter_offsets(name, {FIRST: 0})
+        store.admin.alter_offsets(name, {FIRST: 0})
     with store.share_group("queue", topic) as queue:
         queue.poll(timeout=0)
     kept = {statement, "queue"}
     with store.consumer_group("stays", topic) as member:
         member.poll(timeout=0)
         manual_clock.jump(6 * DAY)
-        store.alter_offsets("commits", {FIRST: 1})
+        store.admin.alter_offsets("commits", {FIRST: 1})
         with store.consumer_group("returns", topic) as group:
             assert not group.poll(timeout=0)  # so it commits nothing
         assert left(store) == kept | {"abandoned", "returns", "stays", "commits"}

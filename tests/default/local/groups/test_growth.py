@@ -66,7 +66,7 @@ def test_a_member_that_waits_takes_new_partitions_and_their_records(store: Store
 def test_a_member_that_subscribed_first_takes_the_partitions_that_a_producer_asks_for(store: Store) -> None:
     store.topic("t")
     with following(store.consumer_group("g", ["t"])) as found:
-        until(lambda: [group.state for group in store.groups()] == ["Stable"], "the member has its partition")
+        until(lambda: [group.state for group in store.admin.groups()] == ["Stable"], "the member has its partition")
         topic = store.topic("t", partitions=3)
         for number in range(3):
             topic.append(b"", partition=number)
@@ -93,7 +93,7 @@ def test_new_partitions_go_to_somebody_and_nobody_is_interrupted_for_them(store:
 @pytest.mark.parametrize("how", ["latest", "error"])
 def test_partitions_that_were_added_begin_at_their_beginning_whatever_the_reset_says(store: Store, how: Any) -> None:
     topic = filled(store, 2, partitions=2)
-    store.alter_offsets("g", {FIRST: 2, SECOND: 2})
+    store.admin.alter_offsets("g", {FIRST: 2, SECOND: 2})
     with store.consumer_group("g", topic, auto_offset_reset=how) as group:
         assert list(group.records()) == []
         topic.alter(partitions=3)
@@ -127,7 +127,7 @@ def test_partitions_that_a_group_finds_when_it_begins_are_not_new_to_it(store: S
 def test_a_partition_nobody_has_read_yet_is_not_new_because_others_were(store: Store) -> None:
     """What was there when the group began follows the reset, also for who takes it late."""
     topic = filled(store, 2, partitions=2)
-    store.alter_offsets("g", {FIRST: 1})
+    store.admin.alter_offsets("g", {FIRST: 1})
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
         assert group.position() == {FIRST: 1, SECOND: 2}
 
@@ -151,7 +151,7 @@ def test_a_deleted_group_remembers_nothing(store: Store) -> None:
         pass
     topic.alter(partitions=2)
     topic.append(b"x", partition=1)
-    store.delete_group("g")
+    store.admin.delete_group("g")
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         key = ConsumerGroupPartitionMetadata.key_of(group_id="g")
         assert internal.state(transaction, OFFSETS_LOG, key) is None
@@ -169,7 +169,7 @@ def test_lag_and_ends_know_the_new_partitions(store: Store) -> None:
         assert sum(group.lag().values()) in (2, 3)
         list(group.records())
         assert group.lag() == {FIRST: 0, SECOND: 0}
-    (info,) = store.groups()
+    (info,) = store.admin.groups()
     assert [(one.partition, one.lag) for one in info.partitions] == [(0, 0), (1, 0)]
 
 

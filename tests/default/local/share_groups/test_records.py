@@ -111,7 +111,7 @@ def test_letters_that_need_several_commits_are_all_written_before_the_member_lea
 
 def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "MAX_SPANS", 4)
-    store.alter_group("g", share_partition_max_record_locks=100)
+    store.admin.alter_group("g", share_partition_max_record_locks=100)
     store.topic("jobs").append_many([b"job"] * 300)
     with store.share_group("g", "jobs") as slow, store.share_group("g", "jobs") as other:
         assert len(slow.poll(1)) == 1
@@ -135,7 +135,7 @@ def test_a_retry_is_not_left_to_retention(store: Store) -> None:
             group.release(record, delay=11)
     [letter] = dead.read()
     assert (letter.value, b"retention" in (letter.headers[-1][1] or b"")) == (b"old", True)
-    assert store.groups("g")[0].partitions[0].delayed == 1
+    assert store.admin.groups("g")[0].partitions[0].delayed == 1
 
 
 def test_deleted_dead_letter_topic_is_said_and_what_was_acquired_is_not_lost(

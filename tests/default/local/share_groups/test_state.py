@@ -176,5 +176,5 @@ def test_an_idle_consumer_group_keeps_its_id_and_its_offsets(store: Store, jobs:
         store.share_group("g", [jobs]).__enter__()
     with store.consumer_group("g", jobs) as group:
         assert list(group.records()) == []
-    store.delete_group("g")
+    store.admin.delete_group("g")
     assert len(drained(store, jobs)) == 10

@@ -30,7 +30,7 @@ PASSWORD = "correct horse"
 def server(store: kafkalite.Store) -> Iterator[kafkalite.Server]:
     """Alice is the administrator; Bob has no rights yet."""
     for name in ("alice", "bob"):
-        store.add_user(name, PASSWORD)
+        store.admin.add_user(name, PASSWORD)
     store.topic("orders").append(b"1")
     store.topic("secret").append(b"2")
     with kafkalite.serve(store, port=0, super_users="User:root; User:alice") as running:
@@ -59,7 +59,10 @@ def test_confluent_kafka_administers_acls(store: kafkalite.Store, server: kafkal
     ]
     for future in admin.create_acls(wanted).values():
         assert future.result(PATIENCE_S) is None
-    assert store.acls() == [Acl("User:bob", "READ", "GROUP", "billing"), Acl("User:bob", "READ", "TOPIC", "orders")]
+    assert store.admin.acls() == [
+        Acl("User:bob", "READ", "GROUP", "billing"),
+        Acl("User:bob", "READ", "TOPIC", "orders"),
+    ]
 
     everything = confluent.AclBindingFilter(
         confluent.ResourceType.ANY, None, confluent.ResourcePatternType.ANY, None, None, confluent.AclOperation.ANY,
@@ -72,7 +75,7 @@ def test_confluent_kafka_administers_acls(store: kafkalite.Store, server: kafkal
     )  # fmt: skip
     (deleted,) = admin.delete_acls([about_orders]).values()
     assert deleted.result(PATIENCE_S) == wanted[:1]
-    assert store.acls() == [Acl("User:bob", "READ", "GROUP", "billing")]
+    assert store.admin.acls() == [Acl("User:bob", "READ", "GROUP", "billing")]
 
 
 def test_kafka_python_administers_acls(store: kafkalite.Store, server: kafkalite.Server) -> None:
@@ -84,18 +87,18 @@ def test_kafka_python_administers_acls(store: kafkalite.Store, server: kafkalite
         pattern = ResourcePattern(ResourceType.TOPIC, "orders-", ACLResourcePatternType.PREFIXED)
         acl = ACL("User:bob", "*", ACLOperation.WRITE, ACLPermissionType.DENY, pattern)
         assert admin.create_acls([acl])["failed"] == []
-        assert store.acls() == [Acl("User:bob", "WRITE", "TOPIC", "orders-", "PREFIXED", "*", "DENY")]
+        assert store.admin.acls() == [Acl("User:bob", "WRITE", "TOPIC", "orders-", "PREFIXED", "*", "DENY")]
         matching = ResourcePatternFilter(ResourceType.TOPIC, "orders-eu", ACLResourcePatternType.MATCH)
         wanted = ACLFilter(None, None, ACLOperation.ANY, ACLPermissionType.ANY, matching)
         assert admin.describe_acls(wanted)[0] == [acl]
         admin.delete_acls([wanted])
-        assert store.acls() == []
+        assert store.admin.acls() == []
     finally:
         admin.close()
 
 
 def test_a_right_counts_at_once_and_for_nothing_else(store: kafkalite.Store, server: kafkalite.Server) -> None:
-    store.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
+    store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
     bob = settings(server, "bob")
     admin = confluent.AdminClient(bob)
     assert set(admin.list_topics(timeout=PATIENCE_S).topics) == {"orders"}
@@ -108,7 +111,7 @@ def test_a_right_counts_at_once_and_for_nothing_else(store: kafkalite.Store, ser
     producer.produce("orders", b"3", on_delivery=lambda error, _: outcomes.append(error and error.name()))
     producer.flush(PATIENCE_S)
     assert outcomes == ["TOPIC_AUTHORIZATION_FAILED"]
-    store.add_acls(Acl("User:bob", "WRITE", "TOPIC", "orders"))
+    store.admin.add_acls(Acl("User:bob", "WRITE", "TOPIC", "orders"))
     producer = confluent_kafka.Producer(bob)  # the other one remembers the refusal until it asks for metadata again
     producer.produce("orders", b"3", on_delivery=lambda error, _: outcomes.append(error and error.name()))
     producer.flush(PATIENCE_S)
@@ -122,17 +125,17 @@ def test_nobody_locks_himself_out_with_the_first_acl(store: kafkalite.Store, ser
     (refused,) = admin.create_acls([first]).values()
     with pytest.raises(confluent_kafka.KafkaException, match=r"first ACLs.*super.users=User:bob"):
         refused.result(PATIENCE_S)
-    assert store.acls() == []
+    assert store.admin.acls() == []
     own = binding("kafka-cluster", confluent.AclOperation.ALTER, confluent.ResourceType.BROKER)
     for future in admin.create_acls([first, own]).values():
         future.result(PATIENCE_S)
-    assert len(store.acls()) == 2
+    assert len(store.admin.acls()) == 2
 
 
 def test_a_consumer_needs_its_topic_and_its_group(store: kafkalite.Store, server: kafkalite.Server) -> None:
-    store.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
+    store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
     assert first_of(server, "orders") == "GROUP_AUTHORIZATION_FAILED"
-    store.add_acls(Acl("User:bob", "READ", "GROUP", "bill", "PREFIXED"))
+    store.admin.add_acls(Acl("User:bob", "READ", "GROUP", "bill", "PREFIXED"))
     assert first_of(server, "secret") == "TOPIC_AUTHORIZATION_FAILED"
     assert first_of(server, "orders") == b"1"
 

@@ -85,7 +85,10 @@ def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, cl
     commit(client, epoch=1, groups=group("billing"))
     commit(client, batch(store, [b"forged"], "own", due=True), producer_id=seen, epoch=2)
     commit(client, batch(store, [b"job"], due=True), epoch=2)
-    assert ([one.group_id for one in store.groups()], store.topic("t").scheduled_count()) == (["billing", "own"], 1)
+    assert ([one.group_id for one in store.admin.groups()], store.topic("t").scheduled_count()) == (
+        ["billing", "own"],
+        1,
+    )
 
 
 def test_a_forgotten_transactional_id_does_not_adopt_a_chosen_producer_id(
@@ -117,9 +120,9 @@ def test_the_id_of_an_absent_static_member_is_refused_elsewhere(store: kafkalite
 
 def test_only_an_administrator_writes_definitions_of_queries(store: kafkalite.Store, client: WireClient) -> None:
     definition = batch(store, [b"{}"], "_sql")
-    store.add_acls(Acl(EVERYONE, "ALL", "TOPIC", "*"))
+    store.admin.add_acls(Acl(EVERYONE, "ALL", "TOPIC", "*"))
     assert produce(client, "_sql", sent(b"{}")).error_code == TOPIC_AUTHORIZATION_FAILED
     assert "also needs ALTER on CLUSTER" in commit(client, definition).results[0].failure.error_message
     assert not fetch(client, "_sql", 0).error_code
-    store.add_acls(Acl(EVERYONE, "ALTER", "CLUSTER", "kafka-cluster"))
+    store.admin.add_acls(Acl(EVERYONE, "ALTER", "CLUSTER", "kafka-cluster"))
     assert not produce(client, "_sql", sent(b"{}")).error_code

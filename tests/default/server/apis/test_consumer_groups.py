@@ -123,7 +123,7 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
 def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: WireClient, store: kafkalite.Store) -> None:
     ids = {name: store.topic(name)._state.topic_id for name in ("open-1", "secret-1")}
     anonymous = partial(Acl, "User:ANONYMOUS")
-    store.add_acls(anonymous("READ", "TOPIC", "open-", "PREFIXED"), anonymous("READ", "GROUP", "g"))
+    store.admin.add_acls(anonymous("READ", "TOPIC", "open-", "PREFIXED"), anonymous("READ", "GROUP", "g"))
     wishes = {"rebalance_timeout_ms": 1000, "subscribed_topic_regex": ".*-.*", "topic_partitions": []}
 
     def described() -> Any:
@@ -139,7 +139,7 @@ def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: Wire
         ids[name] = store.topic(name)._state.topic_id
     answer = beat(client, "one", 1)
     assert assigned(answer) == {ids["open-1"], ids["open-2"]}
-    store.add_acls(anonymous("DESCRIBE", "TOPIC", "secret-2"))
+    store.admin.add_acls(anonymous("DESCRIBE", "TOPIC", "secret-2"))
     answer = beat(client, "one", answer.member_epoch)
     assert assigned(answer) == {ids["open-1"], ids["open-2"], ids["secret-2"]}
 
@@ -148,7 +148,7 @@ def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: Wire
         assert refused.error_code == TOPIC_AUTHORIZATION_FAILED
         assert "secret" not in refused.error_message
         assert not refused.members
-    store.clear_acls()
+    store.admin.clear_acls()
     assert assigned(beat(client, "one", 0, **wishes)) == set(ids.values())
 
 

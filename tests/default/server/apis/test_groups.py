@@ -162,7 +162,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     host, port = client.socket.getpeername()[:2]
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
-            assert [(one.group_id, one.partitions[0].committed) for one in opened.groups()] == [("", 1)]
+            assert [(one.group_id, one.partitions[0].committed) for one in opened.admin.groups()] == [("", 1)]
         assert GroupOffsets(store, remote).committed() == {}
 
 
@@ -201,7 +201,7 @@ def test_groups_and_their_offsets_are_deleted_when_they_are_empty(client: WireCl
     assert [forget(group_id, 0).error_code for group_id in ("g", "missing")] == [68, 69]
     deleted = client.call(DELETE_GROUPS, DeleteGroupsRequest(groups_names=["empty", "g", "missing"])).results
     assert [one.error_code for one in deleted] == [0, 68, 69]
-    assert [group.group_id for group in store.groups()] == ["g"]
+    assert [group.group_id for group in store.admin.groups()] == ["g"]
 
 
 def test_offsets_of_a_topic_that_is_deleted_meanwhile_are_left_out(
@@ -228,7 +228,7 @@ def test_any_committed_offset_can_be_listed(client: WireClient, store: kafkalite
     topic.append(b"a")
     assert commit(client, offset) == [0]
     assert committed(client, 0) == [(offset, "m")]
-    ((partition,),) = [one.partitions for one in store.groups()]
+    ((partition,),) = [one.partitions for one in store.admin.groups()]
     assert (partition.committed, partition.lag) == ((None, None) if offset < 0 else (offset, 0))
     with store.consumer_group("g", topic) as group:
         assert [record.value for record in group.poll(timeout=60)] == [b"a"]

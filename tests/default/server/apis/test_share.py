@@ -56,14 +56,14 @@ def test_permissions_are_checked_in_every_request(local: Store, remote: Store) -
         Acl("User:*", "READ", "TOPIC", "jobs"),
         Acl("User:*", "WRITE", "TOPIC", "dead"),
     ]
-    local.add_acls(Acl("User:*", "DESCRIBE", "TOPIC", "*"), *needed)
+    local.admin.add_acls(Acl("User:*", "DESCRIBE", "TOPIC", "*"), *needed)
     with remote.share_group("g", "jobs", dead_letter="dead") as group:
         for acl in needed:
-            local.delete_acls(acl)
+            local.admin.delete_acls(acl)
             for call in (group.poll, group.lag, remote.share_group("g", "jobs", dead_letter="dead").__enter__):
                 with pytest.raises(StorePermissionError):
                     call()
-            local.add_acls(acl)
+            local.admin.add_acls(acl)
         assert [one.delivery_count for one in group.poll()] == [1, 1, 1]
 
 

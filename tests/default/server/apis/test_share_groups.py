@@ -176,7 +176,7 @@ def test_accepted_and_rejected_records_are_done_and_released_ones_come_again(
     assert one.take((0, 2, [ACCEPT, RELEASE, REJECT]), (3, 3, [ACCEPT])) == [(b"b", 2)]
     assert one.acknowledge((1, 1, [ACCEPT])).responses[0].partitions[0].error_code == 0
     assert one.take() == []
-    (group,) = store.groups()
+    (group,) = store.admin.groups()
     assert (group.type, group.state, group.lag) == ("Share", "Stable", 0)
 
 
@@ -362,7 +362,7 @@ def test_records_behind_a_damaged_batch_are_delivered() -> None:
         topic.append(b"b")
         codes, done = list[int](), set[int]()
         with closing(Worker(server, topic)) as one:
-            while not codes or store.groups()[0].lag:
+            while not codes or store.admin.groups()[0].lag:
                 (partition,) = one.fetch().responses[0].partitions
                 codes.append(partition.error_code)
                 for run in partition.acquired_records:
@@ -394,7 +394,7 @@ def test_a_record_is_given_up_at_the_delivery_limit(store: kafkalite.Store, topi
         assert one.take() == [(b"a", 1)]
         assert one.take((0, 0, [RELEASE])) == [(b"a", 2)]
         assert one.take((0, 0, [RELEASE])) == []
-        assert store.groups()[0].lag == 0
+        assert store.admin.groups()[0].lag == 0
 
 
 def test_an_embedded_worker_sends_rejected_records_to_its_dead_letter_topic(
@@ -408,7 +408,7 @@ def test_an_embedded_worker_sends_rejected_records_to_its_dead_letter_topic(
         assert one.take((0, 0, [REJECT])) == []
         assert group.poll(1, timeout=0) == []
         assert [letter.value for letter in dead.read()] == [b"broken"]
-    assert store.groups()[0].lag == 0
+    assert store.admin.groups()[0].lag == 0
 
 
 def test_a_worker_gets_no_more_than_it_asks_for(topic: Any, worker: Callable[..., Worker]) -> None:
@@ -442,7 +442,7 @@ def test_offsets_that_compaction_removed_are_gaps(store: kafkalite.Store, worker
     one = worker()
     assert one.take() == [(b"a", 1), (b"c", 1), (b"d", 1)]
     one.acknowledge((0, 3, [ACCEPT, GAP, ACCEPT, ACCEPT]))
-    assert store.groups()[0].lag == 0
+    assert store.admin.groups()[0].lag == 0
 
 
 def test_a_heartbeat_says_what_the_member_has(
@@ -465,9 +465,9 @@ def test_a_heartbeat_says_what_the_member_has(
     assert len(assigned(one.beat(changed.member_epoch, "later"))) == 1
     assert one.beat(99).error_code == FENCED_MEMBER_EPOCH
     assert one.beat(0, "mails").error_code == 0
-    assert store.groups()[0].state == "Stable"
+    assert store.admin.groups()[0].state == "Stable"
     assert one.beat(-1).member_epoch == -1
-    assert store.groups()[0].state == "Empty"
+    assert store.admin.groups()[0].state == "Empty"
     assert one.beat(-1).error_code == UNKNOWN_MEMBER_ID
 
 
@@ -503,9 +503,9 @@ def test_a_client_that_has_left_may_still_acknowledge(
     one.beat(0, "mails")
     one.take()
     one.beat(-1)
-    assert store.groups()[0].state == "Empty"
+    assert store.admin.groups()[0].state == "Empty"
     assert one.acknowledge((0, 0, [ACCEPT]), epoch=-1).responses[0].partitions[0].error_code == 0
-    assert store.groups()[0].lag == 0
+    assert store.admin.groups()[0].lag == 0
 
 
 def test_tools_see_and_change_the_offsets_of_a_group_without_members(
@@ -553,14 +553,14 @@ def test_a_worker_needs_rights_to_the_group_and_to_the_topic(
 ) -> None:
     topic.append(b"a")
     one = worker()
-    store.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
     assert (one.beat(0, "mails").error_code, one.fetch().error_code) == (GROUP_REFUSED, GROUP_REFUSED)
     assert one.acknowledge(epoch=1).error_code == GROUP_REFUSED
-    store.add_acls(Acl("User:ANONYMOUS", "READ", "GROUP", "g"))
-    store.delete_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "GROUP", "g"))
+    store.admin.delete_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
     assert one.beat(0, "mails").error_code == TOPIC_REFUSED
     assert one.fetch(epoch=0).responses[0].partitions[0].error_code == TOPIC_REFUSED
-    store.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
     assert one.beat(0, "mails").error_code == 0
     assert one.take(epoch=0) == [(b"a", 1)]
 
@@ -571,10 +571,10 @@ def test_a_group_has_one_type(store: kafkalite.Store, topic: Any, worker: Callab
         assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND
         assert one.fetch().error_code == GROUP_ID_NOT_FOUND
     assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND  # it has offsets
-    store.delete_group("g")
+    store.admin.delete_group("g")
     assert one.beat(0, "mails").error_code == 0
     with pytest.raises(kafkalite.GroupNotEmptyError):
-        store.delete_group("g")
+        store.admin.delete_group("g")
 
 
 def test_an_assigned_topic_is_forgotten_with_its_group(
@@ -583,11 +583,11 @@ def test_an_assigned_topic_is_forgotten_with_its_group(
     one = worker()
     first = one.beat(0, "mails").member_epoch
     one.beat(-1)
-    (group,) = store.groups()
+    (group,) = store.admin.groups()
     assert (group.epoch, [each.topic for each in group.partitions]) == (first + 1, ["mails"])
-    store.delete_group("g")
+    store.admin.delete_group("g")
     assert one.beat(0, "other").member_epoch == first
-    assert store.groups()[0].partitions == ()
+    assert store.admin.groups()[0].partitions == ()
 
 
 def test_a_deleted_topic_is_told_to_its_workers(
@@ -610,9 +610,9 @@ def test_a_session_goes_on_when_a_right_returns(
 ) -> None:
     one = worker()
     one.take()
-    store.add_acls(Acl("User:ANONYMOUS", "READ", "GROUP", "g"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "GROUP", "g"))
     assert one.fetch(topics=()).responses[0].partitions[0].error_code == TOPIC_REFUSED
-    store.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
+    store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
     topic.append(b"a")
     assert one.take(topics=()) == [(b"a", 1)]
 

@@ -26,12 +26,12 @@ def connected(server: kafkalite.Server, name: str, password: str, mechanism: str
 
 
 def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
-    store.add_user("root", "x")
+    store.admin.add_user("root", "x")
     with kafkalite.serve(store, port=0) as server:
         client = connected(server, "root", "x")
         added = admin.UserScramCredentialUpsertion("alice", admin.ScramCredentialInfo(SHA_512, 8192), b"secret")
         client.alter_user_scram_credentials([added])["alice"].result(60)
-        assert store.users() == ["alice", "root"]
+        assert store.admin.users() == ["alice", "root"]
         assert users.credentials(engine_of(store), "alice")["SCRAM-SHA-512"].fits(b"secret", "SCRAM-SHA-512")
         assert connected(server, "alice", "secret").list_topics(timeout=60).brokers
         found = client.describe_user_scram_credentials().result(60)
@@ -42,7 +42,7 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         deletions = [admin.UserScramCredentialDeletion(name, SHA_512) for name in ("alice", "root")]
         for done in client.alter_user_scram_credentials(deletions).values():
             done.result(60)
-        assert store.users() == ["root"]
+        assert store.admin.users() == ["root"]
         assert list(users.credentials(engine_of(store), "root")) == ["SCRAM-SHA-256"]
 
 
@@ -82,4 +82,4 @@ def test_what_cannot_be_done_changes_nothing(
     with WireClient(server.host, server.port) as client:
         (result,) = client.call(ALTER_USER_SCRAM_CREDENTIALS, request).results
     assert result.error_code == error_code
-    assert bool(store.users()) == (not error_code)
+    assert bool(store.admin.users()) == (not error_code)

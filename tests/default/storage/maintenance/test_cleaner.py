@@ -211,7 +211,7 @@ def test_a_deleted_topic_and_old_internal_records_hold_no_segment(path: Path, op
     again = open_store(path)
     assert again.topics() == ["other", "t"]
     assert (again.topic("other").partition_count, again.topic("other").settings["retention_bytes"]) == (3, 77)
-    assert [group.group_id for group in again.groups()] == ["g"]
+    assert [group.group_id for group in again.admin.groups()] == ["g"]
     assert again.topic("t").append(b"").offset == 0
 
 

@@ -65,4 +65,4 @@ def test_a_batch_moves_though_commits_must_be_smaller_by_now(
     store.alter(max_commit_bytes=1 << 20)
     store.delete_topic("busy")
     assert cleaner_of(engine_of(store)).clean().problems == ()
-    assert store.stats().segments <= 5
+    assert store.admin.stats().segments <= 5

@@ -21,7 +21,7 @@ def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 def test_a_new_store_has_done_nothing(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        found = store.stats()
+        found = store.admin.stats()
         assert (found.commits, found.batches, found.records, found.flushes, found.appended_bytes) == (0,) * 5
         assert (found.topics, found.partitions, found.segments) == (0, 0, 1)
         assert (found.mean_flush_ms, found.commits_per_flush) == (0.0, 0.0)
@@ -31,22 +31,24 @@ def test_a_new_store_has_done_nothing(path: Path) -> None:
 def test_bytes_are_those_of_the_frames(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
-        before, tail = store.stats(), engine_of(store).index.positions().tail
+        before, tail = store.admin.stats(), engine_of(store).index.positions().tail
         topic.append(bytes(1000))
         topic.append_many([bytes(10)] * 9)
-        assert store.stats().appended_bytes - before.appended_bytes == engine_of(store).index.positions().tail - tail
+        assert (
+            store.admin.stats().appended_bytes - before.appended_bytes == engine_of(store).index.positions().tail - tail
+        )
         assert store.check().ok
 
 
 def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"x")
-        before = store.stats()
+        before = store.admin.stats()
     with kafkalite.connect(path) as store:
-        assert (store.stats().records, store.stats().commits) == (before.records, before.commits)
+        assert (store.admin.stats().records, store.admin.stats().commits) == (before.records, before.commits)
     resolve(path).index.unlink()
     with kafkalite.connect(path) as store:
-        found = store.stats()
+        found = store.admin.stats()
         assert (found.records, found.commits, found.flushes) == (0, 0, 0)
         assert found.era == before.era + 1
         assert [record.value for record in store.topic("t").read()] == [b"x"]
@@ -58,25 +60,25 @@ def test_what_was_not_flushed_shows_until_it_is(path: Path) -> None:
         topic = store.topic("t")
         engine = engine_of(store)
         engine.committer.submit([kit.append(b"x", log_id=topic._state.log_ids[0])], 10.0)
-        assert store.stats().unpublished_bytes > 0
+        assert store.admin.stats().unpublished_bytes > 0
         store.flush()
-        assert store.stats().unpublished_bytes == 0
+        assert store.admin.stats().unpublished_bytes == 0
         assert store.check().ok
 
 
 def test_a_failed_or_repeated_operation_is_not_counted(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
-        before = store.stats()
+        before = store.admin.stats()
         with pytest.raises(kafkalite.OffsetConflictError):
             topic.append(b"x", expected_end_offset=7)
-        assert (store.stats().commits, store.stats().records) == (before.commits, before.records)
+        assert (store.admin.stats().commits, store.admin.stats().records) == (before.commits, before.records)
         assert store.check().ok
 
 
 def test_figures_by_name(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        found = store.stats()
+        found = store.admin.stats()
         assert found.as_dict()["segments"] == found.segments
         assert set(found.as_dict()) >= {"topics", "commits", "flush_seconds", "index_bytes"}
         assert store.check().ok
@@ -157,8 +159,8 @@ def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch:
 
 def test_a_cleaning_is_seen(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        assert not store.stats().is_cleaning
+        assert not store.admin.stats().is_cleaning
         with CleanerLock(resolve(path).file, shared=False, timeout=0):
-            assert store.stats().is_cleaning
-        assert not store.stats().is_cleaning
+            assert store.admin.stats().is_cleaning
+        assert not store.admin.stats().is_cleaning
         assert store.check().ok

@@ -111,11 +111,11 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
 
 def test_letter_and_offset_are_one_commit(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
-    before = store.stats()
+    before = store.admin.stats()
     pool.run(store.consumer_group("g", "jobs"), handlers.fail_at_bad, retries=0, dead_letter="dead", until="end")
     assert committed(store) == [1]
     assert store.topic("dead").end_offsets() == {0: 1}
-    assert store.stats() != before
+    assert store.admin.stats() != before
 
 
 def test_record_that_kills_three_workers_ends_the_group_without_a_dead_letter_topic(store: kafkalite.Store) -> None:

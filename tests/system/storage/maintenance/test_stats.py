@@ -19,13 +19,13 @@ def write(path: str, count: int) -> None:
 def test_what_every_process_did_is_counted(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", partitions=3)
-        before = store.stats()
+        before = store.admin.stats()
         children = [function(f"{__name__}:write", path, 20) for _ in range(3)]
         for child in children:
             with child:
                 child.succeed()
         topic.append_many([b"x"] * 40, keys=[b"%d" % number for number in range(40)])
-        found = store.stats()
+        found = store.admin.stats()
         assert found.records - before.records == 100
         assert found.commits - before.commits == 61
         assert found.batches - before.batches == 63

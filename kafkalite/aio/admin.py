@@ -1,0 +1,69 @@
+"""Admin: the administrative calls of a store, for asyncio. Each runs in a thread."""
+
+from typing import TYPE_CHECKING
+
+from kafkalite.aio.context import Context
+from kafkalite.aio.forwarding import in_thread
+from kafkalite.aio.threads import CHORES
+from kafkalite.api import admin as sync
+
+if TYPE_CHECKING:
+    from kafkalite.aio.store import Store
+
+
+class Admin:
+    """The administration of a store, available as `store.admin`: users, ACLs, groups, brokers and statistics.
+
+    It corresponds to Kafka's `Admin`, except that topics are managed through `Store` and `Topic`. Tasks may share it.
+
+    Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
+    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+
+    Canceling a task does not stop a call that it has started.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._sync = context.store.admin
+
+    def __repr__(self) -> str:
+        return f"<aio.Admin of {self._context.backend.location!r}>"
+
+    def _use(self) -> sync.Admin:
+        self._context.use()
+        return self._sync
+
+    users = in_thread(sync.Admin.users)
+    add_user = in_thread(sync.Admin.add_user)
+    delete_user = in_thread(sync.Admin.delete_user)
+
+    acls = in_thread(sync.Admin.acls)
+    add_acls = in_thread(sync.Admin.add_acls)
+    delete_acls = in_thread(sync.Admin.delete_acls)
+    clear_acls = in_thread(sync.Admin.clear_acls)
+
+    groups = in_thread(sync.Admin.groups)
+    alter_offsets = in_thread(sync.Admin.alter_offsets)
+    group_settings = in_thread(sync.Admin.group_settings)
+    alter_group = in_thread(sync.Admin.alter_group)
+    delete_group = in_thread(sync.Admin.delete_group)
+
+    brokers = in_thread(sync.Admin.brokers, CHORES)
+    stats = in_thread(sync.Admin.stats, CHORES)
+    partition_stats = in_thread(sync.Admin.partition_stats, CHORES)
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
+        return self._use().cluster_id
+
+    async def copy_permissions(self, source: "Store") -> None:
+        """Set the mode, group and owner of this store's files to those of another store.
+
+        Call this before copying records, so that the copy is no more accessible than the original.
+
+        Args:
+            source: The store to match. Nothing happens unless both stores are files or directories.
+        """
+        admin = self._use()
+        await self._context.threads.call(lambda: admin.copy_permissions(source._sync), CHORES)
