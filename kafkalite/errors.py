@@ -1,10 +1,19 @@
-"""All kafkalite exceptions.
+"""All kafkalite exceptions. They form a tree by what the caller does next:
+
+    KafkaliteError
+        UsageError            fix the call
+        TransientError        retry: nothing was stored
+        ConflictError         resolve a conflict with another writer, member or host
+        IndeterminateError    find out the outcome: a write may have been stored
+        OperationalError      get an operator
+
+Every other class is in exactly one category. A broker's error code that has no class raises `KafkaliteError` itself.
 
 Each class documents its meaning, how to fix it (`fix`), whether a retry can succeed (`retriable`), and the matching
 Kafka error code, if any (`code`; https://kafka.apache.org/protocol#protocol_error_codes). An error message names the
 object, the value and the fix. `ERRORS` lists the classes in the order of the reference page.
 
-Every operational error is one of these. An `AssertionError` is a bug in kafkalite.
+An `AssertionError` is a bug in kafkalite.
 """
 
 import contextlib
@@ -18,7 +27,8 @@ class KafkaliteError(Exception):
     """The base class of all kafkalite errors.
 
     Attributes:
-        retriable: Whether retrying the same call can succeed.
+        retriable: Whether retrying the same call can succeed. That is true of every `TransientError`, and of some
+            `IndeterminateError`s, after which only a read or an idempotent write is safe to retry.
         code: The matching error code of the Kafka protocol, or `None` if there is none.
         fix: Advice on how to resolve the error.
     """
@@ -28,7 +38,16 @@ class KafkaliteError(Exception):
     fix: ClassVar[str] = ""
 
 
-class ConfigError(KafkaliteError, ValueError):
+# Fix the call
+
+
+class UsageError(KafkaliteError):
+    """The call is not valid, or names something that does not exist. Repeating it unchanged fails again."""
+
+    fix = "Fix the call."
+
+
+class ConfigError(UsageError, ValueError):
     """A setting or argument is unknown, has the wrong type, or has an invalid value."""
 
     code = 40
@@ -49,47 +68,22 @@ class InvalidGroupIdError(ConfigError):
     fix = "Choose another name."
 
 
-class StoreNotFoundError(KafkaliteError, FileNotFoundError):
+class StoreNotFoundError(UsageError, FileNotFoundError):
     """There is no store at this path, and creating one there is not allowed."""
 
     fix = "Check the path, or open it with create=True."
 
 
-class NotAStoreError(KafkaliteError, OSError):
+class NotAStoreError(UsageError, OSError):
     """The file or directory at this path is not a kafkalite store."""
 
     fix = "Choose a new or empty path; kafkalite never overwrites files that it does not recognize."
 
 
-class StoreExistsError(KafkaliteError, FileExistsError):
+class StoreExistsError(UsageError, FileExistsError):
     """The backup's target path already exists."""
 
     fix = "Choose another path, or remove the existing one; a backup never overwrites anything."
-
-
-class StoreGoneError(KafkaliteError):
-    """The store was deleted while it was open, or moved to a location that this process cannot reach."""
-
-    code = 56
-    fix = "Close it. Open a moved store at its new path; restore a deleted one from a backup."
-
-
-class StoreVersionError(KafkaliteError):
-    """The store has a newer format than this version supports, or is open in a process with another index schema."""
-
-    fix = "Upgrade kafkalite; nothing was changed."
-
-
-class StorePermissionError(KafkaliteError, PermissionError):
-    """A store file is inaccessible to this user or on a read-only file system, or an ACL denies the operation."""
-
-    fix = "Grant the permission. A store that was closed cleanly can also be opened with read_only=True."
-
-
-class StoreLocationError(KafkaliteError, OSError):
-    """The store cannot be used safely here: a network file system, a link among its files, or another PID namespace."""
-
-    fix = "Put the store on a local disk and open it from one PID namespace, under one name."
 
 
 class StoreSettingsError(ConfigError):
@@ -98,67 +92,7 @@ class StoreSettingsError(ConfigError):
     fix = "Omit the setting to use the stored value, or change it for all processes with store.alter()."
 
 
-class StoreFailedError(KafkaliteError):
-    """A flush failed. Records appended since the last successful flush may not be on disk; their outcome is unknown."""
-
-    retriable = True
-    code = 56
-    fix = "Check the disk and the kernel log, then retry: the store verifies, rewrites and flushes its data."
-
-
-class StoreBusyError(KafkaliteError, TimeoutError):
-    """Timed out waiting for a store lock; the message names the process that holds it."""
-
-    retriable = True
-    code = 7
-    fix = "Resume or terminate the stopped process, or increase max_block_ms."
-
-
-class StoreFullError(KafkaliteError, OSError):
-    """The disk is full, or a quota or system limit was reached; nothing was appended."""
-
-    retriable = True
-    code = 56
-    fix = "Free up space, then retry; no acknowledged record is lost."
-
-
-class BackupError(KafkaliteError, OSError):
-    """The object storage of a continuous backup failed, or did not answer."""
-
-    code = 56
-    retriable = True
-    fix = "Check the URL, the network, and that the bucket exists; the store itself is not affected."
-
-
-class BackupConflictError(KafkaliteError):
-    """Another uploader writes to the same URL."""
-
-    fix = "Run one uploader for a URL, and give a restored copy that runs next to the original a URL of its own."
-
-
-class NotLeaderError(KafkaliteError):
-    """The store is replicated, and only the leader can append to it."""
-
-    code = 6
-    fix = "Connect to the leader named in the message as a Kafka client, and append there."
-
-
-class NotEnoughReplicasError(KafkaliteError):
-    """There are too few in-sync replicas, so nothing was appended."""
-
-    retriable = True
-    code = 19
-    fix = "Start the other hosts; `kafkalite cluster status` shows which are missing. Reads still work."
-
-
-class CorruptRecordError(KafkaliteError):
-    """Acknowledged data in the journal failed checksum verification."""
-
-    code = 2
-    fix = "Locate the damage with `kafkalite check`, then run `kafkalite repair`; damaged records need a backup."
-
-
-class InvalidRecordError(KafkaliteError, ValueError):
+class InvalidRecordError(UsageError, ValueError):
     """A record for a compacted topic has no key, or a Kafka client sent a malformed record batch."""
 
     code = 87
@@ -172,7 +106,7 @@ class TopicSettingsError(ConfigError):
     fix = "Omit the setting to use the topic's value, or change it with topic.alter()."
 
 
-class UnknownTopicError(KafkaliteError, LookupError):
+class UnknownTopicError(UsageError, LookupError):
     """The topic does not exist, and creating it is not allowed."""
 
     code = 3
@@ -200,27 +134,27 @@ class InvalidPartitionsError(ConfigError):
     fix = "Pass a count above topic.partition_count, up to the limit: partitions can be added but not removed."
 
 
-class RecordTooLargeError(KafkaliteError, ValueError):
+class RecordTooLargeError(UsageError, ValueError):
     """A record (with key and headers) exceeds max_message_bytes, or a commit exceeds max_commit_bytes."""
 
     code = 10
     fix = "Increase max_message_bytes with topic.alter(), or split the value."
 
 
-class InvalidTimestampError(KafkaliteError, ValueError):
+class InvalidTimestampError(UsageError, ValueError):
     """A record's timestamp is further in the past or the future than its topic allows."""
 
     code = 32
     fix = "Pass milliseconds since 1970, or raise message_timestamp_before_max_ms or message_timestamp_after_max_ms."
 
 
-class SerializationError(KafkaliteError, TypeError):
+class SerializationError(UsageError, TypeError):
     """The topic's serde cannot serialize a key or value."""
 
     fix = "Send values of the topic's key= and value= types; nulls need the default type or kafkalite.optional()."
 
 
-class DeserializationError(KafkaliteError, ValueError):
+class DeserializationError(UsageError, ValueError):
     """A record cannot be deserialized to the topic's key or value type.
 
     Attributes:
@@ -234,14 +168,132 @@ class DeserializationError(KafkaliteError, ValueError):
         self.record = record
 
 
-class OffsetOutOfRangeError(KafkaliteError, LookupError):
+class OffsetOutOfRangeError(UsageError, LookupError):
     """The requested offset was removed, or is beyond the end of the partition."""
 
     code = 1
     fix = "Start within [topic.beginning_offsets(), topic.end_offsets()], or from 'earliest' or 'latest'."
 
 
-class OffsetConflictError(KafkaliteError):
+class GroupNotFoundError(UsageError, LookupError):
+    """The consumer group does not exist: it has neither members nor offsets."""
+
+    code = 69
+    fix = "Check the name; store.admin.groups() lists all groups. A group is created when its first member joins."
+
+
+class QueryError(UsageError, ValueError):
+    """DuckDB rejected an SQL query or could not complete it. The message comes from DuckDB."""
+
+    fix = "Correct the query. If it needs too much memory, select fewer rows or groups."
+
+
+class TransactionStateError(UsageError):
+    """The transaction's state does not allow this call."""
+
+    code = 48
+    fix = "Use a transaction only while it is open; begin a new one after a commit or abort."
+
+
+class ConcurrentUseError(UsageError, RuntimeError):
+    """An object that is not thread-safe was used by two threads at once."""
+
+    fix = "Use a separate instance in each thread."
+
+
+class InterruptedCallError(ConcurrentUseError):
+    """A signal handler interrupted kafkalite, and called something other than `stop()` or `close()`."""
+
+    fix = "In the handler, only set a flag, call stop() or close(), or raise SystemExit; do other work afterward."
+
+
+class ClosedError(UsageError, ValueError):
+    """The store, producer or iterator was closed."""
+
+    fix = "Reopen it, or use it only inside its `with` block."
+
+
+class ForkedError(UsageError, RuntimeError):
+    """The object was created before a fork and belongs to the parent process."""
+
+    fix = "Create a new one in the child; stores and topics continue to work there."
+
+
+class InvalidRequestError(UsageError, ValueError):
+    """A client sent data that is not a valid Kafka request."""
+
+    code = 42
+    fix = "Check that the client speaks the Kafka protocol, and that no proxy modifies the traffic."
+
+
+class UnsupportedError(UsageError, NotImplementedError):
+    """This kind of store or platform does not support the operation."""
+
+    code = 35
+    fix = "The message suggests an alternative."
+
+
+# Retry
+
+
+class TransientError(KafkaliteError):
+    """A temporary condition prevented the call. It stored no records, so it is safe to repeat."""
+
+    retriable = True
+    fix = "Retry the call after a delay."
+
+
+class StoreBusyError(TransientError, TimeoutError):
+    """Timed out waiting for a store lock; the message names the process that holds it."""
+
+    code = 7
+    fix = "Resume or terminate the stopped process, or increase max_block_ms."
+
+
+class StoreFullError(TransientError, OSError):
+    """The disk is full, or a quota or system limit was reached; nothing was appended."""
+
+    code = 56
+    fix = "Free up space, then retry; no acknowledged record is lost."
+
+
+class BackupError(TransientError, OSError):
+    """The object storage of a continuous backup failed, or did not answer."""
+
+    code = 56
+    fix = "Check the URL, the network, and that the bucket exists; the store itself is not affected."
+
+
+class NotEnoughReplicasError(TransientError):
+    """There are too few in-sync replicas, so nothing was appended."""
+
+    code = 19
+    fix = "Start the other hosts; `kafkalite cluster status` shows which are missing. Reads still work."
+
+
+# Resolve a conflict
+
+
+class ConflictError(KafkaliteError):
+    """Another writer, member or host has changed or taken over what the call depends on."""
+
+    fix = "Read the current state, or rejoin or reconnect, and then decide whether to redo the work."
+
+
+class BackupConflictError(ConflictError):
+    """Another uploader writes to the same URL."""
+
+    fix = "Run one uploader for a URL, and give a restored copy that runs next to the original a URL of its own."
+
+
+class NotLeaderError(ConflictError):
+    """The store is replicated, and only the leader can append to it."""
+
+    code = 6
+    fix = "Connect to the leader named in the message as a Kafka client, and append there."
+
+
+class OffsetConflictError(ConflictError):
     """A conditional append or a transaction failed because another writer appended first; nothing was written.
 
     The partition does not end at `expected_end_offset`, or the key's latest record is not at `expected_key_offset`,
@@ -260,14 +312,7 @@ class OffsetConflictError(KafkaliteError):
         self.actual = actual
 
 
-class SequenceError(KafkaliteError):
-    """A producer's batch has an out-of-order sequence number: earlier batches are missing."""
-
-    code = 45
-    fix = "Close this producer and open another; records are in order up to the last one acknowledged."
-
-
-class ProducerFencedError(KafkaliteError):
+class ProducerFencedError(ConflictError):
     """A newer producer with the same identity took over."""
 
     code = 90
@@ -281,14 +326,14 @@ class InvalidProducerEpochError(ProducerFencedError):
     fix = "Close this producer: a newer one with the same id is running."
 
 
-class UnknownTransactionalIdError(KafkaliteError):
+class UnknownTransactionalIdError(ConflictError):
     """The transactional id is unknown: it was never initialized, or it has expired."""
 
     code = 49
     fix = "Restart the transaction with a new producer."
 
 
-class FencedMemberError(KafkaliteError):
+class FencedMemberError(ConflictError):
     """This member is no longer in its group, or committed offsets for partitions that another member now owns."""
 
     code = 110
@@ -302,48 +347,45 @@ class StaleMemberEpochError(FencedMemberError):
     fix = "Abort, iterate again, and redo the uncommitted work with the new group metadata."
 
 
-class GroupNotFoundError(KafkaliteError, LookupError):
-    """The consumer group does not exist: it has neither members nor offsets."""
-
-    code = 69
-    fix = "Check the name; store.admin.groups() lists all groups. A group is created when its first member joins."
-
-
-class GroupNotEmptyError(KafkaliteError):
+class GroupNotEmptyError(ConflictError):
     """The group has members, and this operation requires an empty group."""
 
     code = 68
     fix = "Stop its members first. A killed process remains a member until another process detects its exit."
 
 
-class WorkerError(KafkaliteError, RuntimeError):
-    """A worker pool stopped: a record failed permanently and `on_error` is "raise", or its workers cannot run.
+class InvalidRecordStateError(ConflictError):
+    """A share group member acknowledged a record that it does not currently hold."""
 
-    Attributes:
-        record: The (topic, partition, offset) of the failed record, or `None`.
-    """
-
-    fix = "Fix the handler, or pass on_error='skip' or dead_letter=; the next run retries the record."
-
-    def __init__(self, message: str, record: tuple[str, int, int] | None = None) -> None:
-        super().__init__(message)
-        self.record = record
+    code = 121
+    fix = "The record was completed or reassigned. Increase acquire_timeout_ms=, or fetch fewer records."
 
 
-class QueryError(KafkaliteError, ValueError):
-    """DuckDB rejected an SQL query or could not complete it. The message comes from DuckDB."""
-
-    fix = "Correct the query. If it needs too much memory, select fewer rows or groups."
+# Find out the outcome
 
 
-class TransactionStateError(KafkaliteError):
-    """The transaction's state does not allow this call."""
+class IndeterminateError(KafkaliteError):
+    """A write may have taken effect, or still may, so repeating it can store duplicates. A read is safe to repeat."""
 
-    code = 48
-    fix = "Use a transaction only while it is open; begin a new one after a commit or abort."
+    fix = "Find out what was stored before you repeat a write, unless it is idempotent."
 
 
-class DeliveryError(KafkaliteError):
+class StoreFailedError(IndeterminateError):
+    """A flush failed. Records appended since the last successful flush may not be on disk; their outcome is unknown."""
+
+    retriable = True
+    code = 56
+    fix = "Check the disk and the kernel log, call store.flush(), and read the topic before you append again."
+
+
+class SequenceError(IndeterminateError):
+    """A producer's batch has an out-of-order sequence number: earlier batches are missing."""
+
+    code = 45
+    fix = "Close this producer and open another; records are in order up to the last one acknowledged."
+
+
+class DeliveryError(IndeterminateError):
     """Records sent by this producer were not acknowledged.
 
     Attributes:
@@ -357,7 +399,7 @@ class DeliveryError(KafkaliteError):
         self.failures = failures
 
 
-class OutcomeUnknownError(KafkaliteError):
+class OutcomeUnknownError(IndeterminateError):
     """The outcome of a commit is unknown: the records may or may not have been appended."""
 
     retriable = True
@@ -365,64 +407,74 @@ class OutcomeUnknownError(KafkaliteError):
     fix = "Call store.flush(), and read the topic before you append again. A producer retries without duplicates."
 
 
-class KafkaTimeoutError(KafkaliteError, TimeoutError):
-    """The operation timed out."""
+class KafkaTimeoutError(IndeterminateError, TimeoutError):
+    """The operation timed out. If it was a write, it may have taken effect, or still may."""
 
     retriable = True
     code = 7
-    fix = "Increase the timeout, or fix the cause named in the message."
+    fix = "Increase the timeout, or fix the cause named in the message. Before repeating a write, check its outcome."
 
 
-class InvalidRecordStateError(KafkaliteError):
-    """A share group member acknowledged a record that it does not currently hold."""
-
-    code = 121
-    fix = "The record was completed or reassigned. Increase acquire_timeout_ms=, or fetch fewer records."
+# Get an operator
 
 
-class ConcurrentUseError(KafkaliteError, RuntimeError):
-    """An object that is not thread-safe was used by two threads at once."""
+class OperationalError(KafkaliteError):
+    """The store, its environment or a worker pool has a problem that the calling code cannot resolve."""
 
-    fix = "Use a separate instance in each thread."
-
-
-class InterruptedCallError(ConcurrentUseError):
-    """A signal handler interrupted kafkalite, and called something other than `stop()` or `close()`."""
-
-    fix = "In the handler, only set a flag, call stop() or close(), or raise SystemExit; do other work afterward."
+    fix = "Alert an operator."
 
 
-class ClosedError(KafkaliteError, ValueError):
-    """The store, producer or iterator was closed."""
+class StoreGoneError(OperationalError):
+    """The store was deleted while it was open, or moved to a location that this process cannot reach."""
 
-    fix = "Reopen it, or use it only inside its `with` block."
-
-
-class ForkedError(KafkaliteError, RuntimeError):
-    """The object was created before a fork and belongs to the parent process."""
-
-    fix = "Create a new one in the child; stores and topics continue to work there."
+    code = 56
+    fix = "Close it. Open a moved store at its new path; restore a deleted one from a backup."
 
 
-class AuthenticationError(KafkaliteError, PermissionError):
+class StoreVersionError(OperationalError):
+    """The store has a newer format than this version supports, or is open in a process with another index schema."""
+
+    fix = "Upgrade kafkalite; nothing was changed."
+
+
+class StorePermissionError(OperationalError, PermissionError):
+    """A store file is inaccessible to this user or on a read-only file system, or an ACL denies the operation."""
+
+    fix = "Grant the permission. A store that was closed cleanly can also be opened with read_only=True."
+
+
+class StoreLocationError(OperationalError, OSError):
+    """The store cannot be used safely here: a network file system, a link among its files, or another PID namespace."""
+
+    fix = "Put the store on a local disk and open it from one PID namespace, under one name."
+
+
+class CorruptRecordError(OperationalError):
+    """Acknowledged data in the journal failed checksum verification."""
+
+    code = 2
+    fix = "Locate the damage with `kafkalite check`, then run `kafkalite repair`; damaged records need a backup."
+
+
+class WorkerError(OperationalError, RuntimeError):
+    """A worker pool stopped: a record failed permanently and `on_error` is "raise", or its workers cannot run.
+
+    Attributes:
+        record: The (topic, partition, offset) of the failed record, or `None`.
+    """
+
+    fix = "Fix the handler, or pass on_error='skip' or dead_letter=; the next run retries the record."
+
+    def __init__(self, message: str, record: tuple[str, int, int] | None = None) -> None:
+        super().__init__(message)
+        self.record = record
+
+
+class AuthenticationError(OperationalError, PermissionError):
     """A Kafka client's credentials are missing or wrong, or the client does not trust the server's certificate."""
 
     code = 58
     fix = "Set sasl.username and sasl.password in the client; `kafkalite user add` adds a user to the served store."
-
-
-class InvalidRequestError(KafkaliteError, ValueError):
-    """A client sent data that is not a valid Kafka request."""
-
-    code = 42
-    fix = "Check that the client speaks the Kafka protocol, and that no proxy modifies the traffic."
-
-
-class UnsupportedError(KafkaliteError, NotImplementedError):
-    """This kind of store or platform does not support the operation."""
-
-    code = 35
-    fix = "The message suggests an alternative."
 
 
 ERRORS: tuple[type[KafkaliteError], ...] = tuple(

@@ -78,6 +78,7 @@ PYTHONS_BASES = {
 }
 
 RETRIABLE = {
+    "TransientError",
     "BackupError",
     "StoreFailedError",
     "StoreBusyError",
@@ -87,7 +88,43 @@ RETRIABLE = {
     "KafkaTimeoutError",
 }
 
+CATEGORIES = (
+    errors.UsageError,
+    errors.TransientError,
+    errors.ConflictError,
+    errors.IndeterminateError,
+    errors.OperationalError,
+)
+
 every = for_each(ERRORS)
+
+
+def names_in(category: type[KafkaliteError]) -> set[str]:
+    return {error.__name__ for error in ERRORS if issubclass(error, category) and error is not category}
+
+
+def test_only_the_categories_derive_from_the_base() -> None:
+    assert tuple(error for error in ERRORS if KafkaliteError in error.__bases__) == CATEGORIES
+
+
+@for_each(ERRORS[1:])
+def test_error_is_in_exactly_one_category(error: type[KafkaliteError]) -> None:
+    assert sum(issubclass(error, category) for category in CATEGORIES) == 1
+
+
+def test_errors_after_which_a_write_may_be_stored_are_indeterminate() -> None:
+    expected = {"OutcomeUnknownError", "StoreFailedError", "KafkaTimeoutError", "DeliveryError", "SequenceError"}
+    assert names_in(errors.IndeterminateError) == expected
+
+
+def test_retriable_errors_are_transient_unless_they_are_indeterminate() -> None:
+    assert names_in(errors.TransientError) == RETRIABLE - names_in(errors.IndeterminateError) - {"TransientError"}
+
+
+@for_each(CATEGORIES)
+def test_category_has_no_kafka_code(category: type[KafkaliteError]) -> None:
+    """A code would be inherited, and would make the category the class that a client raises for it."""
+    assert category.code is None
 
 
 def test_the_table_has_every_error_of_the_module_and_nothing_else() -> None:

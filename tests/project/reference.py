@@ -230,28 +230,43 @@ def amount(number: Any) -> str:
 
 def errors_page() -> str:
     """Return the page that lists each error with its bases, Kafka code, meaning and fix."""
-    rows = [("class", "also inherits from", "Kafka's code", "retriable", "meaning", "fix")]
-    for row in errors.ERRORS:
-        parents = [base.__name__ for base in row.__bases__ if base is not errors.KafkaliteError]
-        code = "" if row.code is None else f"{row.code} {KAFKA_NAMES.get(row.code, '')}".strip()
-        own = row.fix or "See the subclasses."
-        rows.append(
-            (f"`{row.__name__}`", ", ".join(f"`{name}`" for name in parents if name != "Exception"), code,
-             "yes" if row.retriable else "no", inspect.cleandoc(row.__doc__ or "").partition("\n\nAttributes:")[0], own)
-        )  # fmt: skip
+    categories = [row for row in errors.ERRORS if errors.KafkaliteError in row.__bases__]
+    overview = [(f"[`{row.__name__}`](#{slug(row.__name__)})", _meaning(row), row.fix) for row in categories]
+    sections = "\n".join(map(_category_section, categories))
     return f"""# Errors
 
 {GENERATED}
-All of kafkalite's errors inherit from `KafkaliteError`. Each message says what failed, with which value, and how to fix
-it. `.retriable` indicates whether a retry can succeed, and `.code` is the equivalent Kafka error code, or `None`. Many
-errors also inherit from a built-in exception, so `except TimeoutError` and `except LookupError` work as expected.
+All errors are in `kafkalite.errors`, and inherit from `KafkaliteError`. Each is in one of five categories, by what the
+caller does next:
 
-{table(*rows)}
+{table(("category", "meaning", "what to do"), *overview)}
+A broker's error code that has no class of its own raises `KafkaliteError` itself.
+
+Each message says what failed, with which value, and how to fix it. `.code` is the equivalent Kafka error code, or
+`None`. `.retriable` indicates whether a retry can succeed; after an `IndeterminateError`, a retry can also store
+duplicates. Many errors also inherit from a built-in exception, so `except TimeoutError` and `except LookupError` work
+as expected.
+
 Some errors have extra attributes: `OffsetConflictError.expected` and `.actual`, `DeserializationError.record` (the raw
 record), `DeliveryError.failures` (pairs of record and error).
 
 An `AssertionError` raised inside kafkalite indicates a bug in kafkalite.
-"""
+
+{sections}"""
+
+
+def _category_section(category: type[errors.KafkaliteError]) -> str:
+    rows = [("class", "also inherits from", "Kafka's code", "retriable", "meaning", "fix")]
+    for row in errors.ERRORS:
+        if issubclass(row, category) and row is not category:
+            parents = ", ".join(f"`{base.__name__}`" for base in row.__bases__ if base is not category)
+            code = "" if row.code is None else f"{row.code} {KAFKA_NAMES.get(row.code, '')}".strip()
+            rows.append((f"`{row.__name__}`", parents, code, "yes" if row.retriable else "no", _meaning(row), row.fix))
+    return f"## {category.__name__}\n\n{table(*rows)}"
+
+
+def _meaning(error: type[errors.KafkaliteError]) -> str:
+    return inspect.cleandoc(error.__doc__ or "").partition("\n\nAttributes:")[0]
 
 
 def settings_page() -> str:

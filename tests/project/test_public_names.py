@@ -64,7 +64,7 @@ def test_public_names_exist_once() -> None:
 
 
 def test_every_error_is_public() -> None:
-    assert [row.__name__ for row in errors.ERRORS if row.__name__ not in kafkalite.__all__] == []
+    assert kafkalite.errors.__all__ == ["ERRORS", *(row.__name__ for row in errors.ERRORS)]
 
 
 def test_import_pulls_the_core_libraries_only() -> None:

@@ -11,4 +11,4 @@ def test_clients_send_again_what_a_second_try_may_append() -> None:
     kinds = [
         kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, errors.KafkaliteError)
     ]
-    assert {code_of(kind("")) for kind in kinds if kind.retriable} == RETRIED
+    assert {code_of(kind("")) for kind in kinds if kind.retriable and kind is not errors.TransientError} == RETRIED
