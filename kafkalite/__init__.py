@@ -103,12 +103,12 @@ if TYPE_CHECKING:
     from kafkalite.api.transaction import Transaction
     from kafkalite.server.controlled import ControlledServer
     from kafkalite.server.server import Server, serve
+    from kafkalite.stats import PartitionStats, Stats
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
     from kafkalite.storage.maintenance.repair import RepairReport, repair
     from kafkalite.storage.maintenance.repair import check_store as check
-    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
     from kafkalite.storage.maintenance.vacuum import VacuumReport, vacuum
 
 
@@ -227,7 +227,7 @@ _LAZY = {
     "ControlledServer": "kafkalite.server.controlled",
     "DeadLetter": "kafkalite.api.dead_letters",
     "DoNotRetry": "kafkalite.api.retries",
-    "PartitionStats": "kafkalite.storage.maintenance.stats",
+    "PartitionStats": "kafkalite.stats",
     "RepairReport": "kafkalite.storage.maintenance.repair",
     "VacuumReport": "kafkalite.storage.maintenance.vacuum",
     "Report": "kafkalite.storage.maintenance.check",
@@ -235,7 +235,7 @@ _LAZY = {
     "RetryAfter": "kafkalite.api.retries",
     "Server": "kafkalite.server.server",
     "ShareGroup": "kafkalite.api.share_group",
-    "Stats": "kafkalite.storage.maintenance.stats",
+    "Stats": "kafkalite.stats",
     "Transaction": "kafkalite.api.transaction",
     "check": "kafkalite.storage.maintenance.repair",
     "dead_letters": "kafkalite.api.dead_letters",

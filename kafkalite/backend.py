@@ -11,24 +11,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from kafkalite.common.operation import Expectation, Operation
+from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
-from kafkalite.storage.catalog import TopicState, matching
-from kafkalite.storage.commit import Operation
-from kafkalite.storage.engine import Engine
-from kafkalite.storage.key_index import Expectation
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
-    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+    from kafkalite.stats import PartitionStats, Stats
 
 T = TypeVar("T")
 P = TypeVar("P")
 """A member's key for one of its partitions. Only the member interprets it."""
-
-Progress = Callable[[int, int], object]
 
 
 # Reading
@@ -126,7 +122,7 @@ class Commit(Operation):
 
 
 class LetterCommit(Commit):
-    """A dead letter with its group's offset. The limits on a user's records do not apply (`storage.dead_letter`)."""
+    """A dead letter with its group's offset. The limits on a user's records do not apply (`common.dead_letter`)."""
 
     is_local_producer = is_limited = False
 
@@ -622,9 +618,6 @@ class Backend(Protocol):
 
     def opener(self) -> "Callable[[], Backend]":
         """Return a function that can be pickled, and opens the same store in another process."""
-
-    def engine(self, operation: str) -> Engine:
-        """Return the engine, for an operation on files. A remote backend refuses that operation."""
 
     def copy_permissions(self, source: "Backend") -> None:
         """Copy the mode, group and owner of another store's files, if both stores have user-visible files."""

@@ -4,7 +4,7 @@ These are plain data with Kafka's names. Offsets number the records of a partiti
 since the Unix epoch. A topic's serdes convert keys and values to and from bytes; `None` is Kafka's null.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
 
@@ -30,6 +30,8 @@ INTERNAL_TOPICS: Final = (
     "__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state", "__delayed_records",
 )  # fmt: skip
 """The internal logs, by log id. Everything but users' records is a record in one of these."""
+Progress = Callable[[int, int], object]
+"""A callback that a long operation calls with the work that is done, and the total."""
 
 
 class TopicPartition(NamedTuple):

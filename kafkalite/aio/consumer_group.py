@@ -15,8 +15,9 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
-from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
+from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.aio.threads import CALLBACKS, COMMITS
+from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.backend import Subscription

@@ -13,7 +13,9 @@ from kafkalite.aio.threads import READS, OwnThread, Threads, outcome
 from kafkalite.aio.waiting import Watch
 from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
+from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
+from kafkalite.system.wakeup import Sleeper
 
 T = TypeVar("T")
 
@@ -32,7 +34,7 @@ class Context:
         self.is_remote = self.backend.is_remote
         self.threads = threads
         self.is_closed = False
-        self._engine = None if self.is_remote else self.backend.engine("waiting for records")
+        self._engine = None if self.is_remote else local_engine(self.backend, "waiting for records")
         self._reset()
         lifecycle.reset_in_child(self._after_fork)
 
@@ -53,12 +55,15 @@ class Context:
 
     def watch(self) -> Watch:
         """Return the watch of the running loop, for a local store."""
-        assert self._engine is not None
         loop = asyncio.get_running_loop()
         if self._watch is None or self._watch.loop is not loop:
             self._abandon_closed_loop()
-            self._watch = Watch(self._engine, loop)
+            self._watch = Watch(self._new_sleeper, loop)
         return self._watch
+
+    def _new_sleeper(self) -> Sleeper:
+        assert self._engine is not None
+        return self._engine.wakeup.sleeper()  # a forked child has another `wakeup`
 
     def can_read_now(self) -> bool:
         """Return whether a lookup can run in the event loop now."""

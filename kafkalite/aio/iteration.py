@@ -12,8 +12,9 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from kafkalite.aio.context import Context
-from kafkalite.aio.steps import CANCELLED, NothingYet
+from kafkalite.aio.steps import CANCELLED
 from kafkalite.aio.threads import OwnThread, outcome
+from kafkalite.aio.waiting import NothingYet
 from kafkalite.api.batches import RecordBatch, decode_batch, decode_records
 from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError

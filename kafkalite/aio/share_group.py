@@ -13,7 +13,8 @@ from typing import Generic, Literal, Self, TypeVar
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
-from kafkalite.aio.steps import CANCELLED, Steps, nothing_yet
+from kafkalite.aio.steps import CANCELLED, Steps
+from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord

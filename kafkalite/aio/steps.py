@@ -8,12 +8,13 @@ canceled; another step then puts back the records that it fetched.
 import asyncio
 import contextlib
 import functools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TypeVar
 
 from kafkalite.aio.context import Context
 from kafkalite.aio.threads import COMMITS, OwnThread, outcome
+from kafkalite.aio.waiting import NothingYet
 from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
@@ -22,21 +23,6 @@ T = TypeVar("T")
 
 CANCELLED: Final = (asyncio.CancelledError, GeneratorExit)
 """The exceptions raised at an `await` when a task is canceled or a coroutine is closed."""
-
-
-class NothingYet(Exception):  # noqa: N818  (a signal between two steps, not an error)
-    """No records are available until one of these logs grows, `ready()` is true, or the deadline passes."""
-
-    def __init__(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> None:
-        super().__init__()
-        self.log_ids = list(log_ids)
-        self.ready = ready
-        self.deadline = deadline
-
-
-def nothing_yet(log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> NoReturn:
-    """Replaces `Wakeup.wait`: raise what the thread would wait for."""
-    raise NothingYet(log_ids, ready, deadline)
 
 
 class Steps:

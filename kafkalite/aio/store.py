@@ -24,10 +24,10 @@ from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
 from kafkalite.aio.share_group import ShareGroup
-from kafkalite.aio.steps import nothing_yet
 from kafkalite.aio.threads import CHORES, Threads, call_in_loop, outcome
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
+from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api.handle import DEFAULT_TIMEOUT
@@ -41,8 +41,8 @@ from kafkalite.config import (
 )
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import Position, Raw, Record, Until
-from kafkalite.storage.maintenance.backup import BackupReport, Progress
+from kafkalite.model import Position, Progress, Raw, Record, Until
+from kafkalite.storage.maintenance.backup import BackupReport
 from kafkalite.storage.maintenance.check import Report
 from kafkalite.storage.maintenance.cleaner import CompactReport
 from kafkalite.system import lifecycle

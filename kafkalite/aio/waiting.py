@@ -6,10 +6,9 @@ wake-up does not say which logs grew. So it wakes all tasks, and each checks aga
 
 import asyncio
 import functools
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NoReturn
 
-from kafkalite.storage.engine import Engine
 from kafkalite.system.clock import Deadline
 from kafkalite.system.event_loop import when_readable
 from kafkalite.system.wakeup import Sleeper
@@ -24,9 +23,9 @@ what a check takes, so the wake-ups of other tasks cannot make it occupy the loo
 class Watch:
     """The tasks of one loop that wait for one store."""
 
-    def __init__(self, engine: Engine, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, new_sleeper: Callable[[], Sleeper], loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self._engine = engine
+        self._new_sleeper = new_sleeper
         self._waiting = 0
         self._sleeper: Sleeper | None = None
         self._unwatch: Callable[[], object] = bool
@@ -67,7 +66,7 @@ class Watch:
     def enter(self) -> Sleeper:
         """Open the pipe if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
-            self._sleeper = sleeper = self._engine.wakeup.sleeper()
+            self._sleeper = sleeper = self._new_sleeper()
             if sleeper.receiver is not None:
                 self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._poked, sleeper))
         self._waiting += 1
@@ -101,3 +100,18 @@ class Watch:
 def _wake(asleep: "asyncio.Future[None]") -> None:
     if not asleep.done():
         asleep.set_result(None)
+
+
+class NothingYet(Exception):  # noqa: N818  (a signal between two steps, not an error)
+    """No records are available until one of these logs grows, `ready()` is true, or the deadline passes."""
+
+    def __init__(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> None:
+        super().__init__()
+        self.log_ids = list(log_ids)
+        self.ready = ready
+        self.deadline = deadline
+
+
+def nothing_yet(log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> NoReturn:
+    """Replaces `Wakeup.wait`: raise what the thread would wait for."""
+    raise NothingYet(log_ids, ready, deadline)

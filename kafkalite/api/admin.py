@@ -9,16 +9,16 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from kafkalite import config as config_table
+from kafkalite.common.offsets import check_offset, check_partition
+from kafkalite.common.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
 from kafkalite.errors import ConfigError
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, TopicPartition
-from kafkalite.storage.catalog import check_name
-from kafkalite.storage.offsets import check_offset, check_partition
 from kafkalite.system import lifecycle
 
 if TYPE_CHECKING:
     from kafkalite.api.store import Store
-    from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+    from kafkalite.stats import PartitionStats, Stats
 
 
 @lifecycle.guarded()
@@ -63,7 +63,7 @@ class Admin:
         Raises:
             ConfigError: The name or password is invalid.
         """
-        from kafkalite.storage.users import check_password, check_user_name
+        from kafkalite.common.credentials import check_password, check_user_name
 
         self._handle.use_to_write()
         check_user_name(name)
@@ -82,7 +82,7 @@ class Admin:
         Raises:
             ConfigError: The user does not exist.
         """
-        from kafkalite.storage.users import check_user_name
+        from kafkalite.common.credentials import check_user_name
 
         self._handle.use_to_write()
         check_user_name(name)
@@ -328,7 +328,7 @@ def _check_group_id(group_id: str) -> None:
 
 
 def _checked_acls(acls: Sequence[Acl]) -> Sequence[Acl]:
-    from kafkalite.storage.acls import check_acl
+    from kafkalite.common.acls import check_acl
 
     for acl in acls:
         if not isinstance(acl, Acl) or not all(isinstance(field, str) for field in acl):

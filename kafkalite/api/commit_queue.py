@@ -20,6 +20,8 @@ from typing import Any, Final
 from kafkalite.api.callbacks import Callbacks
 from kafkalite.api.delivery import PendingBatch
 from kafkalite.backend import Commit, Writer
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     InterruptedCallError,
     KafkaliteError,
@@ -27,8 +29,6 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline

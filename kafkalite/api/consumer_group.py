@@ -33,6 +33,10 @@ from kafkalite.api.retries import Backoff
 from kafkalite.api.subscription import CHOICES, check_topics
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
+from kafkalite.common.dead_letter import dead_letter as dead_letter_append
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.offsets import check_offsets, check_partition
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -55,10 +59,6 @@ from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.dead_letter import dead_letter as dead_letter_append
-from kafkalite.storage.encoder import TopicEncoder
-from kafkalite.storage.offsets import check_offsets, check_partition
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait

@@ -27,6 +27,8 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.api.transaction import Transaction
+from kafkalite.common.encoder import header_size
+from kafkalite.common.topic_state import check_name
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,
@@ -38,8 +40,6 @@ from kafkalite.errors import (
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.serde import JSON
 from kafkalite.model import Record
-from kafkalite.storage.catalog import check_name
-from kafkalite.storage.encoder import header_size
 from kafkalite.system import clock
 
 MAX_BYTES: Final = 1 << 20

@@ -9,11 +9,11 @@ from kafkalite.api.batches import decode_records
 from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.positions import timestamp_of
 from kafkalite.backend import Fetched, Source, Writer
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.scheduled import MAX_DUE_MS, Row, Scheduled, due_of
 from kafkalite.errors import ConfigError
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import ScheduledRecord
-from kafkalite.storage import delayed
-from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import clock
 
 
@@ -31,27 +31,25 @@ def due_time(delay: float | timedelta | None, deliver_at: datetime | None, write
             )
         if not seconds:
             return None
-        due_ms = -(-(now_ns + round(min(seconds, delayed.MAX_DUE_MS) * 1e9)) // 1_000_000)
+        due_ms = -(-(now_ns + round(min(seconds, MAX_DUE_MS) * 1e9)) // 1_000_000)
     elif delay is not None:
         raise ConfigError(f"delay={delay!r} and deliver_at={deliver_at!r} were both passed: remove one")
     elif isinstance(deliver_at, datetime):
         due_ms = timestamp_of(deliver_at, "deliver_at")
     else:
         raise ConfigError(f"deliver_at={deliver_at!r} is not valid: pass an aware datetime, such as datetime.now(UTC)")
-    if due_ms > delayed.MAX_DUE_MS:
+    if due_ms > MAX_DUE_MS:
         raise ConfigError(f"{deliver_at or f'delay={delay!r}'} is after the year 9999: pass an earlier time")
     writer.check_delay()
     return due_ms if due_ms * 1_000_000 > now_ns else None
 
 
-def scheduled_records(
-    encoder: TopicEncoder[Any, Any], rows: Sequence[delayed.Row]
-) -> Iterator[ScheduledRecord[Any, Any]]:
+def scheduled_records(encoder: TopicEncoder[Any, Any], rows: Sequence[Row]) -> Iterator[ScheduledRecord[Any, Any]]:
     """Deserialize rows of scheduled records. Raises `DeserializationError`."""
     source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
     for row_key, row_value in rows:
-        found = delayed.Scheduled.decode(row_value)
+        found = Scheduled.decode(row_value)
         columns = Columns((NO_OFFSET,), (found.timestamp_ms,), (found.key,), (found.value,), (found.headers,))
         partition = found.partition_in(encoder.key_partitions())
         record = next(decode_records(Fetched(source, partition, columns, -1, is_log_append_time=False)))
-        yield ScheduledRecord(record.topic, partition, delayed.due_of(row_key), *record[3:])
+        yield ScheduledRecord(record.topic, partition, due_of(row_key), *record[3:])

@@ -11,13 +11,13 @@ from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
 from kafkalite.backend import Commit
+from kafkalite.common.encoder import RawColumns, TopicEncoder
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import log
 from kafkalite.model import Record, RecordMetadata
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import RawColumns, TopicEncoder
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 

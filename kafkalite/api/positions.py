@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from kafkalite.backend import Backend, Fetched, Range, Source, Topics
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 MAX_OFFSET: Final = 2**63 - 1

@@ -22,6 +22,8 @@ from kafkalite.api.delays import due_time
 from kafkalite.api.delivery import NOT_QUEUED, Delivery, DueToken, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.common.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -40,8 +42,6 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.model import Headers, Raw, RecordMetadata
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 

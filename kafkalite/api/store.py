@@ -21,6 +21,7 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.backend import Backend, Reader, RemoteAccess
+from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import (
     ConfigMapping,
     GroupSettings,
@@ -36,8 +37,8 @@ from kafkalite.errors import (
     noted_on,
 )
 from kafkalite.formats.serde import Serde, resolve, resolve_key
+from kafkalite.local.files import local_engine
 from kafkalite.model import Durability, Position, Raw, Record, Until
-from kafkalite.storage.catalog import TopicState, check_name, check_partitions
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import lifecycle
@@ -50,10 +51,10 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
+    from kafkalite.model import Progress
     from kafkalite.storage.maintenance.backup import BackupReport
     from kafkalite.storage.maintenance.check import Report
     from kafkalite.storage.maintenance.cleaner import CompactReport
-    from kafkalite.storage.maintenance.salvage import Progress
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -95,7 +96,7 @@ class Store:
     @property
     def path(self) -> Path:
         """The path of the store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
-        return self._backend.engine("path").place.path
+        return local_engine(self._backend, "path").place.path
 
     @property
     def admin(self) -> Admin:
@@ -670,7 +671,7 @@ class Store:
         self._handle.use()
         from kafkalite.storage.maintenance.check import check_open_store
 
-        return check_open_store(self._backend.engine("check()"), progress)
+        return check_open_store(local_engine(self._backend, "check()"), progress)
 
     def backup(self, path: str | os.PathLike[str], *, progress: "Progress | None" = None) -> "BackupReport":
         """Copy the whole store to a new location while it is in use.
@@ -704,7 +705,7 @@ class Store:
         self._handle.use()
         from kafkalite.storage.maintenance.backup import backup
 
-        return backup(self._backend.engine("backup()"), path, progress)
+        return backup(local_engine(self._backend, "backup()"), path, progress)
 
     def compact(self, *, progress: "Progress | None" = None) -> "CompactReport":
         """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
@@ -725,7 +726,7 @@ class Store:
             UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use_to_write()
-        return cleaner_of(self._backend.engine("compact()")).clean(is_asked=True, progress=progress)
+        return cleaner_of(local_engine(self._backend, "compact()")).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
         """Flush and close the store, along with its producers and groups. Calling it again does nothing.
@@ -786,7 +787,7 @@ def _unpickled(opener: Callable[[], Backend], read_only: bool) -> Store:
 
 def engine_of(store: Store, operation: str = "this operation") -> Engine:
     """Return the engine of a local store, for an operation on its files. Raises `UnsupportedError` for `kafka://`."""
-    return store._backend.engine(operation)
+    return local_engine(store._backend, operation)
 
 
 def remote_access_of(store: Store) -> RemoteAccess | None:

@@ -18,13 +18,13 @@ from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
 from kafkalite.backend import Backend, Commit, Reader, Source
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
-from kafkalite.storage.catalog import TopicState, check_partitions
-from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait

@@ -13,11 +13,11 @@ from typing import Any
 
 from kafkalite.api.delivery import NO_OFFSET, ROW, PendingBatch
 from kafkalite.backend import Backend, Fetched, Source
+from kafkalite.common.encoder import RawColumns, TopicEncoder
+from kafkalite.common.operation import NO_RECORD, Expectation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import OffsetConflictError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.encoder import RawColumns, TopicEncoder
-from kafkalite.storage.key_index import NO_RECORD, Expectation
 from kafkalite.system import clock
 
 Written = tuple[bytes | None, int, HeaderTuple | None]

@@ -36,6 +36,10 @@ from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
+from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_size, header_tuple, missing_key
+from kafkalite.common.offsets import check_offsets
+from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     ForkedError,
@@ -52,19 +56,7 @@ from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import (
-    RawColumns,
-    TopicEncoder,
-    check_timestamp,
-    header_size,
-    header_tuple,
-    missing_key,
-)
 from kafkalite.storage.frame import MAX_OVERHEAD
-from kafkalite.storage.key_index import Expectation
-from kafkalite.storage.offsets import check_offsets
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 

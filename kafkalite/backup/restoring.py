@@ -22,9 +22,8 @@ from kafkalite.errors import (
     StorePermissionError,
 )
 from kafkalite.log import log
-from kafkalite.model import EPOCH
+from kafkalite.model import EPOCH, Progress
 from kafkalite.storage.maintenance import shipping
-from kafkalite.storage.maintenance.backup import Progress
 from kafkalite.system import disk
 from kafkalite.system.clock import now_ms
 

@@ -11,7 +11,8 @@ from kafkalite.api.store import engine_of, remote_access_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
-from kafkalite.storage.acls import CLUSTER, POSSIBLE, is_restricted
+from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.storage.acls import is_restricted
 
 ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]
 PatternType = Literal["LITERAL", "PREFIXED"]

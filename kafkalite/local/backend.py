@@ -24,6 +24,8 @@ from kafkalite.backend import (
     Source,
     Writer,
 )
+from kafkalite.common.scheduled import Row
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic
 from kafkalite.errors import UnsupportedError
 from kafkalite.local.cleaning import keep_clean
@@ -32,7 +34,6 @@ from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import delayed
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.schedule import cleaner_of
@@ -42,7 +43,8 @@ from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
     from kafkalite.local.transactions.transactional_id import Identity
-    from kafkalite.storage.maintenance.stats import PartitionStats, PartitionWatch, Stats
+    from kafkalite.stats import PartitionStats, Stats
+    from kafkalite.storage.maintenance.stats import PartitionWatch
 
 
 def open_local(
@@ -109,13 +111,10 @@ class LocalBackend:
         target = str(path) if path.suffix else f"{path}{os.sep}"
         return partial(open_local, target, {}, create=False, read_only=self._read_only)
 
-    def engine(self, operation: str) -> Engine:
-        return self._engine
-
     def copy_permissions(self, source: Backend) -> None:
         if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
             place = self._engine.place
-            permissions.correct(place.path, source.engine("copy_permissions()").here().access())
+            permissions.correct(place.path, source.identity.here().access())
             place.correct_access(place.access())
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
@@ -184,8 +183,8 @@ class LocalTopics:
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         alter = partial(self._engine.alter_topic, topic, settings, partitions)
         if settings.get("key_index") and not self.current(topic).settings["key_index"]:
+            from kafkalite.common.encoder import TopicEncoder
             from kafkalite.formats.serde import resolve, resolve_key
-            from kafkalite.storage.encoder import TopicEncoder
             from kafkalite.storage.maintenance.key_rows import build
 
             encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
@@ -215,7 +214,7 @@ class LocalTopics:
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
 
-    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[delayed.Row]:
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
         return self._engine.read(delayed.page, delayed.queue_of(self.current(topic)), after)
 
     def scheduled_count(self, topic: TopicState) -> int:

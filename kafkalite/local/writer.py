@@ -5,12 +5,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kafkalite.backend import Commit, GroupOffsets
+from kafkalite.common.operation import Append, Expectation
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
@@ -70,5 +70,5 @@ def _if_expected(
     engine: Engine, expectations: Sequence[Expectation], appends: Sequence[Append], snapshot: Snapshot
 ) -> Sequence[Append]:
     for expectation in expectations:
-        expectation.check(snapshot)
+        check_expectation(snapshot, expectation)
     return delayed.schedule(engine, snapshot, appends, replicas=1)

@@ -4,11 +4,11 @@ import contextlib
 from typing import Final
 
 from kafkalite.backend import AccessPolicy
+from kafkalite.common.credentials import MECHANISMS, check_password, check_user_name
 from kafkalite.errors import AuthenticationError, ConfigError
 from kafkalite.formats.schemas.apis.admin import ADMIN, Action, AdminRequest
 from kafkalite.model import Acl
 from kafkalite.remote.connection import Connection, Retries
-from kafkalite.storage.users import MECHANISMS, check_password, check_user_name
 
 LOGIN_SECONDS: Final = 15.0
 

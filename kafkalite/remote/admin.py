@@ -9,16 +9,16 @@ from confluent_kafka import admin as kafka
 
 from kafkalite import config, model
 from kafkalite.backend import Topics
+from kafkalite.common.acls import sorted_acls
+from kafkalite.common.credentials import ITERATIONS
+from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
 from kafkalite.remote.cluster import KafkaCluster
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.reader import PartitionKey
 from kafkalite.remote.topics import known_settings
-from kafkalite.storage.acls import sorted_acls
-from kafkalite.storage.maintenance.stats import PartitionStats, Stats
-from kafkalite.storage.offsets import group_not_found
-from kafkalite.storage.users import ITERATIONS
+from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system.network import host_and_port
 
 NO_EPOCH: Final = -1

@@ -23,8 +23,9 @@ from kafkalite.backend import (
     Topics,
     Writer,
 )
+from kafkalite.common.topic_state import require_key_index
 from kafkalite.config import defaults
-from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError, UnsupportedError
+from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
 from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
 from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
@@ -42,8 +43,6 @@ from kafkalite.remote.share_consumer import KafkaShareMember
 from kafkalite.remote.share_member import ServerShareMember
 from kafkalite.remote.topics import KafkaTopics
 from kafkalite.remote.writer import KafkaWriter, TransactionalClients
-from kafkalite.storage import key_index
-from kafkalite.storage.engine import Engine
 from kafkalite.system.wakeup import Wait
 
 SHARE_FETCH_VERSION: Final = 2
@@ -115,12 +114,6 @@ class RemoteBackend:
     def opener(self) -> Callable[[], Backend]:
         return self._opener
 
-    def engine(self, operation: str) -> Engine:
-        raise UnsupportedError(
-            f"{operation} works on the files of a store, and {self.location} is a network connection: run it on the "
-            "server's host, with the store's path"
-        )
-
     def copy_permissions(self, source: Backend) -> None:
         """A connection has no files."""
 
@@ -155,7 +148,7 @@ class RemoteBackend:
 
     def table_reader(self, source: Source) -> Reader:
         if self._server is not None:
-            key_index.refuse_missing(self.topics.current(source.topic))
+            require_key_index(self.topics.current(source.topic))
         return TableReader(self._cluster, self.topics, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:

@@ -8,10 +8,10 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kafkalite.common.operation import Append
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.split import fitted
 from kafkalite.formats.schemas.apis.commit import NO_OFFSET, CommitBatch
-from kafkalite.storage.commit import Append
 
 MAX_OFFSET: Final = 2**63 - 1
 

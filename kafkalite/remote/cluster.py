@@ -11,6 +11,7 @@ import confluent_kafka
 import confluent_kafka.admin
 from confluent_kafka import KafkaError, KafkaException, TopicCollection
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import (
     ClosedError,
@@ -21,7 +22,6 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.remote.failure import client_code, failure, translated
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port

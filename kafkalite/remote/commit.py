@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets
+from kafkalite.common.operation import new_producer_id
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,
@@ -53,7 +54,6 @@ from kafkalite.remote import extensions
 from kafkalite.remote.batches import MAX_OFFSET, batches_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Link, Retries
 from kafkalite.remote.member import KafkaMember
-from kafkalite.storage.commit import new_producer_id
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 

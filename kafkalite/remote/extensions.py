@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, cast
 
 from kafkalite import config
 from kafkalite.backend import Fetched, Source
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import RecordTooLargeError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.schemas.apis.admin import (
@@ -25,8 +26,7 @@ from kafkalite.formats.schemas.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupR
 from kafkalite.formats.schemas.apis.stats import STATS, StatsRequest
 from kafkalite.model import BrokerInfo, GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system.network import host_and_port
 
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0

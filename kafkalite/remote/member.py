@@ -17,6 +17,7 @@ from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
 from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -45,7 +46,6 @@ from kafkalite.remote.reader import (
     refuse_replaced,
     run_of,
 )
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 

@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
 from kafkalite.backend import Fetched, Range, Source, Topics
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     CorruptRecordError,
     ForkedError,
@@ -29,7 +30,6 @@ from kafkalite.errors import (
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.failure import client_code, failure
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait

@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic
 from kafkalite.errors import StorePermissionError, UnsupportedError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
@@ -17,8 +18,7 @@ from kafkalite.remote.admin import KafkaAdmin
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
 from kafkalite.remote.topics import KafkaTopics, TopicStates
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.maintenance.stats import PartitionStats, Stats
+from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderError
 from kafkalite.formats.records import batch
 from kafkalite.formats.schemas.apis.share import (
@@ -29,7 +30,6 @@ from kafkalite.formats.schemas.extension import error_of
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import TopicPartition
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, Connection, Link, Retries
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait

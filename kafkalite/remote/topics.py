@@ -19,6 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -34,7 +35,6 @@ from kafkalite.remote.connection import Connection
 from kafkalite.remote.failure import code_of, unsupported
 from kafkalite.remote.offsets import NO_RECORD
 from kafkalite.remote.settings import describe_settings
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 METADATA_SECONDS: Final = 300

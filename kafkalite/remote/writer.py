@@ -18,6 +18,7 @@ from typing import Any, Final
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from kafkalite.backend import Commit, GroupOffsets, Topics
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -34,7 +35,6 @@ from kafkalite.model import GroupMetadata
 from kafkalite.remote.cluster import ConsumerClient, KafkaCluster, ProducerClient
 from kafkalite.remote.failure import PURGED, client_code, failure, unsupported
 from kafkalite.remote.member import KafkaMember
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 

@@ -18,6 +18,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from kafkalite.aio.threads import LOGINS
+from kafkalite.common.credentials import ITERATIONS, MECHANISMS
 from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
 from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.broker import Broker
@@ -47,7 +48,7 @@ class Authentication:
         """The client's identity, which is anonymous until it has authenticated."""
         address = stream.transport.get_extra_info("sockname")[0]
         is_private = stream.transport.get_extra_info("sslcontext") is not None or ip_address(address).is_loopback
-        self.mechanisms = [PLAIN, *users.MECHANISMS] if is_private else [*users.MECHANISMS]
+        self.mechanisms = [PLAIN, *MECHANISMS] if is_private else [*MECHANISMS]
         """The mechanisms that the client may use. Empty after a failure."""
         self._mechanism = ""
         self._scram: Any = None
@@ -156,7 +157,7 @@ def _credentials(engine: Engine, name: str) -> dict[str, Credential]:
     seed = hmac.digest(key, b"decoy:" + name.encode(), "sha256")
     model = models[int.from_bytes(seed) % len(models)] if models else {}
     own = users.credentials(engine, name)
-    decoys = {one: _decoy(seed, one, (own or model).get(one)) for one in (*model, *users.MECHANISMS)}
+    decoys = {one: _decoy(seed, one, (own or model).get(one)) for one in (*model, *MECHANISMS)}
     return own | {mechanism: decoy for mechanism, decoy in decoys.items() if mechanism not in own}
 
 
@@ -164,6 +165,6 @@ def _decoy(seed: bytes, mechanism: str, model: Credential | None) -> Credential:
     salt = hashlib.shake_256(seed + mechanism.encode()).digest(users.SALT_SIZE if model is None else len(model.salt))
     if model is not None and not model.salt.strip(BASE_36):
         salt = bytes(BASE_36[byte % len(BASE_36)] for byte in salt)
-    size = hashlib.new(users.MECHANISMS[mechanism]).digest_size
-    iterations = users.ITERATIONS if model is None else model.iterations
+    size = hashlib.new(MECHANISMS[mechanism]).digest_size
+    iterations = ITERATIONS if model is None else model.iterations
     return Credential(salt, disk.random_bytes(size), disk.random_bytes(size), iterations)

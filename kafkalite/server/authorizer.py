@@ -17,9 +17,10 @@ from functools import lru_cache
 from itertools import chain
 from typing import Final, NamedTuple
 
+from kafkalite.common.acls import ANY, CLUSTER, address_of, has_name
 from kafkalite.errors import ConfigError
 from kafkalite.model import Acl, AclOperation, ResourceType
-from kafkalite.storage.acls import ANY, CLUSTER, address_of, has_name, read_acls, restriction
+from kafkalite.storage.acls import read_acls, restriction
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.quotas import Quotas, read_quotas
 from kafkalite.storage.snapshot import Snapshot

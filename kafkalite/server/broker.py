@@ -50,7 +50,7 @@ class Broker:
         self.api_versions = api_versions
         self.engine = engine_of(store)
         self.threads = Threads()
-        self.watch = Watch(self.engine, asyncio.get_running_loop())
+        self.watch = Watch(self.engine.wakeup.sleeper, asyncio.get_running_loop())
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)

@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
 from kafkalite.aio.threads import COMMITS
+from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType
@@ -18,8 +20,6 @@ from kafkalite.server.faults import Injection
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
 from kafkalite.server.topics import MAX_QUOTED
-from kafkalite.storage.acls import CLUSTER, POSSIBLE
-from kafkalite.storage.catalog import TopicState
 
 T = TypeVar("T")
 

@@ -9,6 +9,7 @@ members have a full session timeout to return.
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
@@ -34,7 +35,6 @@ from kafkalite.server.classic_events import (
 from kafkalite.server.classic_group import ClassicGroup
 from kafkalite.server.offsets import Offsets, Write, commit
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot

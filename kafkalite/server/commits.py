@@ -15,6 +15,8 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Final, NamedTuple
 
+from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Expectation, Operation, new_producer_id
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     FencedMemberError,
     KafkaliteError,
@@ -37,11 +39,10 @@ from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.storage import delayed, internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation, OwnWrite, new_producer_id
+from kafkalite.storage.commit import OwnWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
-from kafkalite.storage.key_index import Expectation
+from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
@@ -114,7 +115,7 @@ class PendingCommit:
     def validate(self, snapshot: Snapshot) -> list[Append]:
         """Check the preconditions and the fencing, and return the records for the internal logs."""
         for expectation in self.expectations:  # first, so that keys that were routed by a stale read are a conflict
-            expectation.check(snapshot)
+            check_expectation(snapshot, expectation)
         if self.refusal is not None:
             raise self.refusal
         records = [record for one in self.offsets for record in _offset_records(self._engine, snapshot, one)]

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     KafkaliteError,
@@ -17,7 +18,6 @@ from kafkalite.model import AclOperation
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.rights import REFUSALS
-from kafkalite.storage.catalog import TopicState
 
 R = TypeVar("R")
 

@@ -8,11 +8,11 @@ with the end of the epoch that it read last.
 
 from typing import Final
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.read.log_reader import bounds, read_batch
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
 UNSPECIFIED: Final = -1

@@ -1,4 +1,4 @@
-"""Recognizes the dead letters of remote consumer groups and queries, which no setting refuses (`storage.dead_letter`).
+"""Recognizes the dead letters of remote consumer groups and queries, which no setting refuses (`common.dead_letter`).
 
 A client's word is not enough: the letter must be a copy of the record that its headers name, in a topic whose offsets
 the commit has. So the client may read that record, and a share group would copy it for this client too. If the
@@ -9,14 +9,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from kafkalite.common.encoder import RawColumns, header_size
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MAX_RECORD_BYTES
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records import batch, envelope, native_check
 from kafkalite.formats.records.dead_letter import MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.records.kafka_v2 import Budget
 from kafkalite.local.read.log_reader import LogReader, between, bounds
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.encoder import RawColumns, header_size
 from kafkalite.storage.engine import Engine
 
 MAX_LETTER_BYTES: Final = MAX_RECORD_BYTES + MAX_ADDED_BYTES

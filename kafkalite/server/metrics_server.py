@@ -12,12 +12,12 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric
 
 from kafkalite.api.store import Store
+from kafkalite.common.acls import CLUSTER
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.server.authorizer import ClientIdentity
 from kafkalite.server.gate import gate_of
 from kafkalite.server.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.server.tls import StrPath, server_context
-from kafkalite.storage.acls import CLUSTER
 
 
 def serve_metrics(

@@ -15,6 +15,7 @@ Each change is one transaction, and a member keeps its id and its generation.
 import contextlib
 from collections.abc import Mapping, Sequence
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.formats.schemas.consumer_protocol import SubscribedTopics, owned_partitions
@@ -35,7 +36,6 @@ from kafkalite.server.classic_members import answer, assignment_of, classic_meta
 from kafkalite.server.consumer_groups import ClientMember, ConsumerGroups, HeartbeatOutcome, TopicAccess
 from kafkalite.server.error_code import RefusalError
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot

@@ -7,6 +7,7 @@ records are read again. Only a transaction waits.
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import (
     FencedMemberError,
     GroupNotEmptyError,
@@ -20,7 +21,6 @@ from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups.group_log import Committed, offset_records
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot

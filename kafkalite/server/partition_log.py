@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
+from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     CorruptRecordError,
     InvalidRecordError,
@@ -42,8 +44,6 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.transactions import ProducerOf, Transactions
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import FIRST_RECEIPT_ID, Append, Operation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from kafkalite.common.encoder import header_size, missing_key
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import (
     InvalidRecordError,
@@ -20,8 +22,6 @@ from kafkalite.formats.records.envelope import CODEC_BITS, HEADER_SIZE, SealedBa
 from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.storage import append_rules
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.encoder import header_size, missing_key
 
 OLD_MAGICS: Final = (0, 1)
 MAX_NAMED_RECORDS: Final = 1000

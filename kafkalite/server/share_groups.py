@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite.aio.threads import Threads
 from kafkalite.backend import ShareConfig
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import InvalidRequestError, KafkaliteError, StoreBusyError, UnknownTopicError
 from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.internal_records import check_group_id
@@ -29,7 +30,6 @@ from kafkalite.server.limits import descriptors
 from kafkalite.server.partition_log import PartitionLogs
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.share_member import PartitionId, ServedMember
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 

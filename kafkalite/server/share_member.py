@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 
 from kafkalite import config
 from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.common.operation import Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope
@@ -25,8 +27,6 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
 from kafkalite.storage import group_config
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from kafkalite.system.member_file import MemberFile, new_name

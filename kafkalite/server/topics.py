@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from kafkalite.api.store import Store, engine_of
+from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.errors import (
     InvalidTopicError,
     KafkaliteError,
@@ -18,7 +19,6 @@ from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.storage.catalog import TopicState, check_name, check_partitions
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""

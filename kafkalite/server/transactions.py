@@ -12,6 +12,8 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from kafkalite.common.operation import Append, new_producer_id
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     InvalidProducerEpochError,
@@ -37,8 +39,6 @@ from kafkalite.local.transactions.state_machine import (
 from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
 from kafkalite.log import Guard
 from kafkalite.model import TopicPartition
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot

@@ -7,11 +7,11 @@ timestamps freely unless a limit was set on the topic.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import InvalidTimestampError, TopicSettingsError
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, SealedBatch
-from kafkalite.storage.catalog import TopicState
 from kafkalite.system import clock
 
 NO_TIMESTAMP: Final = -1

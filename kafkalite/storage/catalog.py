@@ -22,7 +22,6 @@ log. Its log id is found by counting through the topic's extents. So it takes on
 partitions, or to add as many. New partitions always come last, so a partition keeps its log.
 """
 
-import re
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -31,123 +30,25 @@ import lmdb
 import msgpack
 
 from kafkalite import config
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     CorruptRecordError,
-    InvalidPartitionsError,
-    InvalidTopicError,
-    UnknownPartitionError,
     UnknownTopicError,
 )
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import Columns
-from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.storage import index
 from kafkalite.system import clock, disk
 
 CATALOG_LOG: Final = 0
 FIRST_USER_LOG: Final = 16
-MAX_PARTITIONS: Final = 1_000_000
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
-_APPEND_RULES: Final = frozenset(name for name, row in config.SETTINGS["topic"].items() if row.is_append_rule)
-_DEFAULTS: Final = config.defaults("topic")
-_NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 Fact = tuple[tuple[Any, ...], Any]
 """A record of log 0 before it is packed: its key and its value."""
-
-
-def check_name(name: str) -> None:
-    """Raise `InvalidTopicError` unless `name` follows Kafka's rules and is not an internal topic's."""
-    if not isinstance(name, str) or not _NAME.fullmatch(name) or name in (".", ".."):
-        raise InvalidTopicError(
-            f"the topic name {name!r} is not valid: use 1 to 249 of a-z A-Z 0-9 . _ -, and neither '.' nor '..'"
-        )
-    if name in INTERNAL_TOPICS:
-        raise InvalidTopicError(f"the topic name {name!r} is reserved: choose another")
-
-
-def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """Return the topics whose whole name matches one of the patterns."""
-    whole = re.compile("|".join(patterns))
-    return tuple(name for name in topics if whole.fullmatch(name))
-
-
-def check_partitions(count: Any) -> int:
-    """Return a valid number of partitions; raises `InvalidPartitionsError`."""
-    if type(count) is not int or not 1 <= count <= MAX_PARTITIONS:
-        raise InvalidPartitionsError(f"partitions={count!r} is not valid: use 1 to {MAX_PARTITIONS}")
-    return count
-
-
-class TopicState:
-    """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
-
-    __slots__ = (
-        "created_ms", "epoch", "extents", "grown", "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "name",
-        "overrides", "settings", "topic_id",
-    )  # fmt: skip
-
-    def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
-        self.name = name
-        self.topic_id: bytes = value["id"]
-        self.created_ms: int = value["created_ms"]
-        self.epoch = epoch
-        self.update(value)
-
-    def update(self, value: Mapping[str, Any]) -> None:
-        """Update what may change while the topic exists."""
-        self.extents: list[list[int]] = value["logs"]
-        self.grown: list[list[int]] = value.get("grown", [])
-        self.is_unchosen: bool = value.get("unchosen", False)
-        self.overrides: dict[str, Any] = value["settings"]
-        self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)
-        self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
-        self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
-        self.log_ids = _log_ids(self.extents)
-
-    @property
-    def partition_count(self) -> int:
-        return len(self.log_ids)
-
-    @property
-    def max_record_bytes(self) -> int:
-        return int(min(self.settings["max_message_bytes"], config.MAX_RECORD_BYTES))
-
-    @property
-    def retention_ms(self) -> float:
-        """The age at which records are removed, which may be infinite."""
-        limit: int = self.settings["retention_ms"]
-        return limit if limit >= 0 and "delete" in self.settings["cleanup_policy"] else float("inf")
-
-    def has_log(self, log_id: int) -> bool:
-        """Return whether one of the partitions is in this log."""
-        return any(first <= log_id < first + count for first, count in self.extents)
-
-    def missing(self, partitions: int) -> int:
-        """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
-        has = len(self.log_ids)
-        if partitions <= has:
-            raise InvalidPartitionsError(
-                f"topic {self.name!r} has {has} partitions, and partitions can only be added: pass more than {has}, "
-                f"not {partitions}"
-            )
-        return partitions - has
-
-    def log_id(self, partition: int) -> int:
-        """Return the log of a partition; raises `UnknownPartitionError`."""
-        if type(partition) is not int or not 0 <= partition < len(self.log_ids):
-            raise UnknownPartitionError(
-                f"topic {self.name!r} has no partition {partition!r}: use 0 to {len(self.log_ids) - 1}"
-            )
-        return self.log_ids[partition]
-
-
-def _log_ids(extents: Sequence[Sequence[int]]) -> Sequence[int]:
-    ranges = [range(first, first + count) for first, count in extents]
-    return ranges[0] if len(ranges) == 1 else [log_id for some in ranges for log_id in some]
 
 
 def topic_fact(

@@ -5,10 +5,11 @@ from pathlib import Path
 from typing import Any
 
 from kafkalite import config
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.storage import catalog, index
-from kafkalite.storage.catalog import CATALOG_LOG, TopicState
-from kafkalite.storage.commit import Append
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.snapshot import Snapshot
 
 

@@ -28,11 +28,13 @@ leaves the queue, so committing it again after an error appends it only once.
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import lmdb
 
 from kafkalite import config
+from kafkalite.common.operation import Append, Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     KafkaliteError,
     OutcomeUnknownError,
@@ -43,10 +45,11 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, frame, index, internal, key_index, segment
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, TopicState
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.leadership import Leadership
+from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.producers import known_batch, next_state
 from kafkalite.storage.segment import BYTE_MASK
 from kafkalite.storage.snapshot import Change, WritableSnapshot
@@ -67,19 +70,6 @@ _pack_batch_row = index.BATCH_ROW.pack
 _pack_producer_key = index.PRODUCER_KEY.pack
 
 
-class Append(NamedTuple):
-    """One batch for one log. With `expected_end`, only if the log ends there.
-
-    With `due_ms`, a time for each record, it must pass through `delayed.schedule`.
-    """
-
-    log_id: int
-    batch: SealedBatch
-    topic: TopicState | None = None
-    expected_end: int | None = None
-    due_ms: Sequence[int] = ()
-
-
 class Copy(NamedTuple):
     """The cleaner's copy of consecutive batches of a log. It replaces them and keeps their offsets."""
 
@@ -94,27 +84,6 @@ _Rows = list[tuple[bytes, bytes | None]]
 """A row to put into the index: key and value, or None to delete the key."""
 
 Decide = Callable[[WritableSnapshot], Sequence[Append]]
-
-
-class Operation:
-    """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
-
-    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets")
-
-    is_local_producer: ClassVar[bool] = False
-    """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
-    is_limited: ClassVar[bool] = True
-    """Whether `max_commit_bytes` applies."""
-
-    def __init__(self, appends: Sequence[Append] = (), decide: Decide | None = None) -> None:
-        self.appends = appends
-        self.decide = decide
-        self.offsets: Sequence[int] = ()
-        self.end = 0
-        self.error: BaseException | None = None
-        self.is_done = False
-        self.may_start_sequence = True
-        """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
 
 
 class OwnWrite(Operation):
@@ -480,7 +449,7 @@ class Committer:
                     offsets.append(repeated)
                     continue
             if expected_end is not None and expected_end != offset:
-                raise key_index.conflict(topic, log_id, expected_end, offset)
+                raise conflict(topic, log_id, expected_end, offset)
             if topic is not None and topic.has_append_rules:
                 self._apply_rules(operation, topic, batch, offset, position)
             if max_timestamp > latest:  # noqa: PLR1730  (max() is a call, on the hot path)
@@ -605,18 +574,6 @@ def _append_failed(error: OSError) -> Exception:
 def segment_row(header: segment.Header) -> tuple[bytes, bytes]:
     """Return the index's row of a segment."""
     return index.SEGMENT_KEY.pack(index.SEGMENT, header.number), index.SEGMENT_ROW.pack(header.size, header.era)
-
-
-FIRST_RECEIPT_ID: Final = 7 << 60
-"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.commits`)."""
-
-
-def new_producer_id() -> int:
-    """Return a new random producer id. It needs no record, so no power cut can lose it.
-
-    Of a million ids, two are the same with a probability of 1 in 16 million.
-    """
-    return int.from_bytes(disk.random_bytes(8)) % FIRST_RECEIPT_ID
 
 
 def flush_failed(positions: Positions) -> StoreFailedError:

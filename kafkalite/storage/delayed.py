@@ -15,58 +15,34 @@ internal log, the rows are in the index: they take no process memory, and the fi
 from collections.abc import Iterator, Sequence
 from itertools import groupby, islice
 from math import inf
-from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgpack
 
+from kafkalite.common.encoder import RawColumns, TopicEncoder
+from kafkalite.common.operation import Append
+from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MIB
 from kafkalite.errors import InvalidTimestampError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
-from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import RawColumns, TopicEncoder
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG
-from kafkalite.storage.key_index import conflict
+from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.snapshot import Snapshot
 
 SCHEDULED: Final = b"s"
 RETRY: Final = b"r"
-SUFFIX: Final = Struct(">QQ")
-"""The end of a key: the due time, and a number that makes the key unique."""
-MAX_DUE_MS: Final = 253_402_300_799_999
-"""The end of the year 9999."""
 ROWS_PER_STEP: Final = 1000
 BYTES_PER_STEP: Final = MIB // 2
 """One step exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
 _TOPIC_ID_SIZE: Final = 16
 _LAST_SUFFIX: Final = b"\xff" * SUFFIX.size
-
-Row = tuple[bytes, bytes]
-
-
-class Scheduled(NamedTuple):
-    """A scheduled record. Without a partition, it goes to the one that its key has when it is due."""
-
-    partition: int | None
-    timestamp_ms: int
-    key: bytes | None
-    value: bytes | None
-    headers: HeaderTuple
-
-    @classmethod
-    def decode(cls, value: bytes) -> "Scheduled":
-        return cls(*msgpack.unpackb(value, use_list=False))
-
-    def partition_in(self, partitions: KeyPartitions) -> int:
-        return partitions[self.key or b""] if self.partition is None else self.partition
 
 
 def queue_of(topic: TopicState) -> bytes:
@@ -78,10 +54,6 @@ def topic_of(snapshot: Snapshot, queue: bytes) -> TopicState | None:
     """Return the topic of a queue, or None if it was deleted."""
     topic = snapshot.topic(queue[1 : -1 - _TOPIC_ID_SIZE].decode())
     return topic if topic is not None and queue_of(topic) == queue else None
-
-
-def due_of(key: bytes) -> int:
-    return int.from_bytes(key[-SUFFIX.size : -SUFFIX.size // 2])
 
 
 def next_due(snapshot: Snapshot, queue: bytes) -> int | None:

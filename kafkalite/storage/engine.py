@@ -16,6 +16,8 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 import lmdb
 
 from kafkalite import config
+from kafkalite.common.operation import Append, Operation
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -33,8 +35,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import Guard, log
 from kafkalite.storage import catalog, catalog_changes, checkpoint, index, opening, segment, superblock
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Committer, Decide, NeedsSegment, Operation
+from kafkalite.storage.commit import Committer, Decide, NeedsSegment
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.index import Positions
@@ -573,7 +574,7 @@ class Engine:
 
         With `partitions=None` it has one, until `choose_partitions` is called.
         """
-        catalog.check_name(name)
+        check_name(name)
         self.decide(
             lambda snapshot: catalog_changes.create_topic(snapshot, self.place.path, name, partitions, settings)
         )

@@ -8,10 +8,10 @@ from typing import Any, Final
 import msgpack
 
 from kafkalite import config
+from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.commit import Append
 from kafkalite.storage.snapshot import Snapshot
 
 MAX_GROUPS: Final = 10_000

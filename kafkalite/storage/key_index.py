@@ -16,25 +16,20 @@ import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from struct import Struct
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 import lmdb
 
-from kafkalite.errors import CorruptRecordError, OffsetConflictError, TopicSettingsError, UnsupportedError
+from kafkalite.common.operation import NO_RECORD
+from kafkalite.errors import CorruptRecordError, TopicSettingsError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import catalog, frame, index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.journal import Journal
 from kafkalite.system.clock import Deadline
 
-if TYPE_CHECKING:
-    from kafkalite.storage.snapshot import Snapshot
-
-NO_RECORD: Final = -1
-"""In place of an offset: the key has no record, or its last record is a tombstone."""
 MAX_KEY_BYTES: Final = 255
 """Bytes of a key that a row holds as it is. A longer key takes one byte more, so no row can mean two keys."""
 DIGEST_SIZE: Final = 32
@@ -88,68 +83,6 @@ def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
         return NO_RECORD
     offset: int = ROW.unpack(row)[0]
     return offset if offset >= index.log_bounds(transaction, log_id)[0] else NO_RECORD
-
-
-def refuse_missing(topic: TopicState) -> None:
-    """Raise `TopicSettingsError` unless the topic has a key index."""
-    if not topic.settings["key_index"]:
-        raise TopicSettingsError(f"topic {topic.name!r} has no key index: topic.alter(key_index=True) builds it")
-
-
-class Expectation(NamedTuple):
-    """A commit's precondition: the offset of a key's last record, or `NO_RECORD`. Without a key, the log's end."""
-
-    topic: TopicState
-    log_id: int
-    key: bytes | None
-    offset: int
-    partition_count: int = 0
-    """The number of partitions when the key was read, if it must not change. An empty topic can get more."""
-
-    def check(self, snapshot: "Snapshot") -> None:
-        """Under WRITE; raises `OffsetConflictError`, `TopicSettingsError`, `UnknownTopicError`."""
-        snapshot.refresh(self.topic)
-        if self.key is not None:
-            refuse_missing(self.topic)
-        if not self.topic.has_log(self.log_id) or self.partition_count not in (0, self.topic.partition_count):
-            what = "it" if self.key is None else f"key {self.key!r}"
-            raise OffsetConflictError(
-                f"the partitions of topic {self.topic.name!r} have changed since {what} was read: read it again, then "
-                "try again",
-                self.offset,
-            )
-        if self.key is None:
-            if (end := snapshot.log_end_offset(self.log_id)) != self.offset:
-                raise conflict(self.topic, self.log_id, self.offset, end)
-            return
-        actual = snapshot.key_offset(self.log_id, self.key)
-        if actual != self.offset:
-            partition = self.topic.log_ids.index(self.log_id)
-            raise OffsetConflictError(
-                f"key {self.key!r} of topic {self.topic.name!r}, partition {partition}, has "
-                f"{_difference(self.offset, actual)}: read the new records, then try again",
-                self.offset,
-                actual,
-            )
-
-
-def conflict(topic: TopicState | None, log_id: int, expected: int, actual: int) -> OffsetConflictError:
-    """Return the error for a log that does not end where it was expected to."""
-    name = f"topic {topic.name!r}, partition {topic.log_ids.index(log_id)}," if topic else f"log {log_id}"
-    return OffsetConflictError(
-        f"{name} ends at offset {actual}, not at {expected} as expected: read the new records from offset {expected}, "
-        "then try again",
-        expected,
-        actual,
-    )
-
-
-def _difference(expected: int, actual: int) -> str:
-    if actual == NO_RECORD:
-        return f"no record, and one at offset {expected} was expected"
-    if expected == NO_RECORD:
-        return f"a record at offset {actual}, and none was expected"
-    return f"its last record at offset {actual}, not at {expected} as expected"
 
 
 class Builder:

@@ -10,10 +10,10 @@ from typing import Final
 
 import msgpack
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 

@@ -11,8 +11,8 @@ from operator import methodcaller
 
 import lmdb
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, index, internal, key_index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 Change = Callable[[lmdb.Transaction], object]

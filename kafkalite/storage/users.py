@@ -7,7 +7,6 @@ them. Kafka and its clients do not normalize passwords (SASLprep), so this modul
 
 import hashlib
 import hmac
-import re
 from collections.abc import Mapping
 from itertools import islice
 from typing import Final, NamedTuple
@@ -15,20 +14,16 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
+from kafkalite.common.credentials import ITERATIONS, MECHANISMS, USER_NAME, check_password, check_user_name
+from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 
-MECHANISMS: Final[Mapping[str, str]] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
-"""The mechanisms, and the hash function of each."""
-ITERATIONS: Final = 16_384
-"""The maximum number of iterations that Kafka allows: a guess then costs about 10 ms."""
 SALT_SIZE: Final = 24
-_NAME: Final = re.compile(r"[!-~]{1,249}")
 _USERS: Final = index.CATALOG + msgpack.packb(("user", ""))[:-1]
 """Prefix of the rows of users."""
 
@@ -73,20 +68,6 @@ def add_user(engine: Engine, name: str, password: str) -> None:
     )
 
 
-def check_password(name: str, password: str) -> None:
-    """Raise `ConfigError` for a password that is not valid."""
-    if not isinstance(password, str) or not password or not password.isprintable():
-        raise ConfigError(f"the password of user {name!r} is not valid: pass a str of printable characters")
-
-
-def check_user_name(name: str) -> None:
-    """Raise `ConfigError` for a name that is not valid."""
-    if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise ConfigError(
-            f"the user name {name!r} is not valid: use 1 to 249 ASCII letters, digits or punctuation characters"
-        )
-
-
 def delete_user(engine: Engine, name: str) -> None:
     """Delete a user; raises `ConfigError` if there is none of this name."""
     change_user(engine, name, None)
@@ -127,7 +108,7 @@ def credentials(engine: Engine, name: str) -> dict[str, Credential]:
 
 
 def _read(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:
-    if not _NAME.fullmatch(name):  # the name may have any size
+    if not USER_NAME.fullmatch(name):  # the name may have any size
         return {}
     row = index.get(transaction, index.CATALOG + msgpack.packb(("user", name)))
     return _decoded(row) if row else {}

@@ -9,11 +9,11 @@ import pytest
 import kafkalite
 from kafkalite import OutcomeUnknownError, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.local.transactions.state_machine import Add, Claim, End, Event, Expire
 from kafkalite.local.transactions.transaction_log import step
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock

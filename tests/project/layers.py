@@ -4,9 +4,7 @@ A package here is a package or a module directly in `kafkalite/`. `LAYERS` lists
 imports only packages of lower layers, and none of their private names. Modules never import each other in a cycle.
 `kafkalite` itself only re-exports the public names, so it may import any package.
 
-An import counts wherever it is, also in a function. One under TYPE_CHECKING counts between packages, because a reader
-has to know the types of a signature. It does not count for cycles: nothing is loaded, and the only way around it would
-be `Any`, which hides the dependency without removing it.
+An import counts wherever it is, also in a function or under TYPE_CHECKING. The exception is `MUTUAL_TYPES`.
 
 A row that nothing needs is an error too.
 """
@@ -29,9 +27,10 @@ LAYERS: Final = (
     "config",
     "formats",
     "system",
-    "storage",
+    "common stats",
     "backend",
-    "local remote",
+    "storage remote",
+    "local",
     "api",
     "aio",
     "server backup",
@@ -43,9 +42,12 @@ LAYERS: Final = (
     "__main__",
 )
 
+MUTUAL_TYPES: Final = ("api", "aio")
+"""The public classes return each other, so in these packages an import for types may close a cycle."""
+
 APPLICATIONS: Final = "sql mirror console"
 """These packages use only `PUBLIC`."""
-PUBLIC: Final = (PACKAGE, "errors", "model", "config", "formats")
+PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats")
 
 PLATFORMS: Final = {
     f"system.{name}": "the system calls of a platform" for name in ("linux", "darwin", "posix", "windows")
@@ -56,6 +58,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "storage": "the index",
     },
     "msgpack": {
+        "common.scheduled": "a scheduled record",
         "backup.archive": "the fields of an object",
         "formats.records": "the native payload is msgpack of columns",
         "storage": "rows of the index, records of the internal logs",
@@ -327,7 +330,7 @@ class _Checker:
             target, rest = PACKAGE, name
         package, other = package_of(module), package_of(target)
         if package == other:
-            if is_loaded:
+            if is_loaded or package not in MUTUAL_TYPES:
                 self.imports[module].add(target)
             return None
         if rest.startswith("_") and not rest.endswith("__"):

@@ -117,7 +117,7 @@ LIMITS = (
           "kafkalite.storage.producers:REMEMBERED_BATCHES", "", "retrying an older one raises `SequenceError`"),
     Limit("size of one producer commit", "kafkalite.api.commit_queue:COMMIT_BYTES", "bytes",
           "the rest goes into the next commit"),
-    Limit("size of an `append_many` batch", "kafkalite.storage.encoder:BATCH_BYTES", "bytes",
+    Limit("size of an `append_many` batch", "kafkalite.common.encoder:BATCH_BYTES", "bytes",
           "it is split into several batches in one commit"),
     Limit("items (array entries and tagged fields) per Kafka request",
           "kafkalite.server.limits:MAX_REQUEST_ITEMS", "", "the server closes the connection and logs the reason"),

@@ -20,10 +20,10 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
-from kafkalite.storage.commit import Append
 from kafkalite.storage.frame import RELOCATED
 from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk

@@ -123,9 +123,11 @@ def test_modules_of_a_package_in_a_cycle_are_found(tmp_path: Path, source: str) 
     assert arrows == {("storage.a", "storage.b"), ("storage.b", "storage.c"), ("storage.c", "storage.a")}
 
 
-def test_a_cycle_through_an_import_for_types_is_allowed(tmp_path: Path) -> None:
-    modules = {"storage__a": "from . import b", "storage__b": "if TYPE_CHECKING:\n    from .a import X"}
-    assert breaks(tmp_path, **modules) == []
+def test_a_cycle_through_an_import_for_types_is_allowed_only_in_the_api(tmp_path: Path) -> None:
+    cycle = {"a": "from . import b", "b": "if TYPE_CHECKING:\n    from .a import X"}
+    modules = {f"{package}__{name}": source for package in ("storage", "api") for name, source in cycle.items()}
+    (violation,) = violations(small_package(tmp_path, **modules), Rules(("storage", "api", "kafkalite")))
+    assert violation.startswith("storage.")
 
 
 def test_every_cycle_is_found(tmp_path: Path) -> None:

@@ -12,6 +12,9 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from kafkalite import config
+from kafkalite.common.offsets import check_offset, group_not_found
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     GroupNotEmptyError,
     StoreBusyError,
@@ -49,11 +52,8 @@ from kafkalite.local.share_groups.membership import group_epoch, is_share_group,
 from kafkalite.log import log
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import group_config, internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
-from kafkalite.storage.offsets import check_offset, group_not_found
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 DESCRIBE_TIMEOUT: Final = 1.0

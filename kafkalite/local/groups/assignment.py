@@ -10,13 +10,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.backend import Subscription
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import PartitionReader
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 
 PART_RECORDS: Final = 1000

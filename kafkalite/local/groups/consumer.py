@@ -28,6 +28,7 @@ from functools import partial
 from operator import setitem
 
 from kafkalite.backend import Fetched, MemberConfig
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import members_of_store
@@ -36,7 +37,6 @@ from kafkalite.local.groups.step import fence
 from kafkalite.local.read import log_reader
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot

@@ -16,6 +16,7 @@ from itertools import count, repeat
 from typing import Final, NamedTuple
 
 from kafkalite import config
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.schemas.group_records import (
     LOCAL_HOST,
@@ -39,7 +40,6 @@ from kafkalite.formats.schemas.internal_records import (
 from kafkalite.formats.schemas.record import Record
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
 from kafkalite.model import TopicPartition
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot

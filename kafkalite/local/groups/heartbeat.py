@@ -19,6 +19,7 @@ import weakref
 from collections.abc import Callable, Container
 from typing import Final
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
 from kafkalite.local.groups.group_log import load, members_of
 from kafkalite.local.groups.member import Membership
@@ -26,7 +27,6 @@ from kafkalite.local.groups.state_machine import Fence, Gone
 from kafkalite.local.groups.step import Stepped, step
 from kafkalite.log import Guard
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot

@@ -16,6 +16,8 @@ import weakref
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
@@ -41,8 +43,6 @@ from kafkalite.local.groups.state_machine import (
 from kafkalite.local.groups.step import Stepped, resolved, step
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.catalog import TopicState, matching
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot

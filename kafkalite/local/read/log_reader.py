@@ -17,13 +17,13 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import frame
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.internal import TRANSACTION_LOG

@@ -13,15 +13,14 @@ from itertools import islice
 from typing import Final
 
 from kafkalite.backend import Fetched, Range, Source
+from kafkalite.common.operation import NO_RECORD
+from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
-from kafkalite.storage import key_index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
-from kafkalite.storage.key_index import NO_RECORD
 from kafkalite.storage.snapshot import Snapshot
 
 ROWS_PER_SNAPSHOT: Final = 4096
@@ -56,7 +55,7 @@ def _latest(
     A tombstone has no batch here, and counts only until it is published.
     """
     snapshot.refresh(topic)
-    key_index.refuse_missing(topic)
+    require_key_index(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
     offset = snapshot.key_offset(log_id, key)
@@ -113,7 +112,7 @@ class _Latest:
         self._engine = engine
         self._topic = topic
         engine.current(topic)
-        key_index.refuse_missing(topic)
+        require_key_index(topic)
         self.wanted = {
             partition: sorted(self._rows(log_id), reverse=True) for partition, log_id in enumerate(topic.log_ids)
         }

@@ -7,14 +7,14 @@ group without members.
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.schemas.group_records import ShareGroupMetadata
 from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
 from kafkalite.local.share_groups import retries
 from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
 from kafkalite.storage import internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot

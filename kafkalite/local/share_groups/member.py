@@ -9,6 +9,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
+from kafkalite.common.dead_letter import dead_letter
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
@@ -18,9 +21,7 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
-from kafkalite.storage.commit import Append, OwnWrite
-from kafkalite.storage.dead_letter import dead_letter
-from kafkalite.storage.encoder import TopicEncoder
+from kafkalite.storage.commit import OwnWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot

@@ -15,6 +15,8 @@ Only Kafka clients change them: other members have no assignments.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.schemas.group_records import (
     ShareGroupMemberMetadata,
     ShareGroupMetadata,
@@ -23,8 +25,6 @@ from kafkalite.formats.schemas.group_records import (
 )
 from kafkalite.formats.schemas.internal_records import decode, group_prefix
 from kafkalite.storage import internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system.member_file import MemberFiles

@@ -11,6 +11,9 @@ from itertools import pairwise, repeat
 from typing import Any, Final, NamedTuple
 
 from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
+from kafkalite.common.dead_letter import dead_letter
+from kafkalite.common.encoder import TopicEncoder, header_size
+from kafkalite.common.operation import Append
 from kafkalite.errors import (
     CorruptRecordError,
     OffsetOutOfRangeError,
@@ -21,9 +24,6 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.local.share_groups.state import Letters, SharePartitionKey
 from kafkalite.local.share_groups.state_machine import Acquired
-from kafkalite.storage.commit import Append
-from kafkalite.storage.dead_letter import dead_letter
-from kafkalite.storage.encoder import TopicEncoder, header_size
 from kafkalite.storage.engine import Engine
 
 HEADER_BYTES: Final = 4

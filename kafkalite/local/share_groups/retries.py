@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final, NamedTuple
 
+from kafkalite.common.operation import Append
+from kafkalite.common.scheduled import SUFFIX
 from kafkalite.local.share_groups.state_machine import Postponed, Resume
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import Append
-from kafkalite.storage.delayed import RETRY, SUFFIX
+from kafkalite.storage.delayed import RETRY
 from kafkalite.storage.internal import DELAYED_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock

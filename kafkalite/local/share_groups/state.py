@@ -23,6 +23,8 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.schemas import internal_records as records
 from kafkalite.formats.schemas.group_records import (
@@ -58,8 +60,7 @@ from kafkalite.local.share_groups.state_machine import (
 )
 from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
 from kafkalite.storage import delayed, group_config, internal
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Decide
+from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot

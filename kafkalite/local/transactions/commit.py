@@ -9,14 +9,15 @@ An empty commit after it then shows which happened first.
 """
 
 from kafkalite.backend import Commit
+from kafkalite.common.operation import Append
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError, TransactionStateError
 from kafkalite.local.groups.consumer import LocalMember
 from kafkalite.local.transactions.offsets import sent_offset_records
 from kafkalite.local.transactions.transactional_id import Identity
 from kafkalite.storage import delayed, internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 
 
@@ -63,7 +64,7 @@ class TransactionCommit:
         if self._is_withdrawn:
             raise TransactionStateError("the transaction was withdrawn because its commit took too long")
         for expectation in commit.expectations:
-            expectation.check(snapshot)
+            check_expectation(snapshot, expectation)
         records = [
             record for sent in commit.group_offsets for record in sent_offset_records(self._engine, snapshot, sent)
         ]

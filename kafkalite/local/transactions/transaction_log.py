@@ -14,6 +14,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
@@ -22,7 +23,6 @@ from kafkalite.local.transactions import state_machine as core
 from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot

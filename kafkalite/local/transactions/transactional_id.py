@@ -6,9 +6,9 @@ rules). Each commit under that id appends such a record too. This happens under 
 
 from typing import Final
 
+from kafkalite.common.operation import Append, new_producer_id
 from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
 from kafkalite.local.transactions.transaction_log import read, step
-from kafkalite.storage.commit import Append, new_producer_id
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, greenlets, lifecycle

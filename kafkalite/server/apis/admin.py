@@ -7,6 +7,8 @@ from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES, READS, SCANS
+from kafkalite.common.scheduled import SUFFIX
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
@@ -39,7 +41,6 @@ from kafkalite.server.limits import Limits
 from kafkalite.server.topics import PartitionBudget, check_count
 from kafkalite.storage import delayed
 from kafkalite.storage.acls import read_acls, restriction
-from kafkalite.storage.catalog import TopicState, check_name
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
@@ -125,7 +126,7 @@ def _alter_topic(request: AdminRequest, call: Call) -> AdminResponse:
 
 def _list_scheduled(request: AdminRequest, call: Call) -> AdminResponse:
     queue = delayed.queue_of(authorized_topic(call, request.name, request.topic_id, "READ"))
-    rows = call.broker.engine.read(delayed.page, queue, request.after[: len(queue) + delayed.SUFFIX.size])
+    rows = call.broker.engine.read(delayed.page, queue, request.after[: len(queue) + SUFFIX.size])
     return AdminResponse(scheduled=[ScheduledRow(row_key=key, row_value=value) for key, value in rows])
 
 

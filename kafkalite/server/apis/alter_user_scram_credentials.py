@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.aio.threads import CHORES
+from kafkalite.common.credentials import ITERATIONS, MECHANISMS, check_user_name
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
@@ -20,15 +21,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.users import (
-    ITERATIONS,
-    MECHANISMS,
-    Credential,
-    change_user,
-    check_user_name,
-    credentials,
-    of_salted,
-)
+from kafkalite.storage.users import Credential, change_user, credentials, of_salted
 
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
 

@@ -9,6 +9,11 @@ from collections.abc import Callable
 from functools import cache, partial
 
 from kafkalite.aio.threads import READS, SCANS
+from kafkalite.common.encoder import missing_key, too_large
+from kafkalite.common.offsets import check_offset_values
+from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     InvalidRecordError,
@@ -52,14 +57,9 @@ from kafkalite.server.limits import Limits
 from kafkalite.server.partition_log import request_budget
 from kafkalite.server.produce_rules import check_replicas
 from kafkalite.storage import append_rules
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
-from kafkalite.storage.delayed import MAX_DUE_MS, SUFFIX, queue_of
-from kafkalite.storage.encoder import missing_key, too_large
+from kafkalite.storage.delayed import queue_of
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal import DELAYED_LOG
-from kafkalite.storage.key_index import Expectation
-from kafkalite.storage.offsets import check_offset_values
 from kafkalite.storage.quotas import PRODUCER
 from kafkalite.system import clock
 

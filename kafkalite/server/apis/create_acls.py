@@ -4,6 +4,7 @@ The first ACLs forbid everything else, so they are refused if the client would l
 """
 
 from kafkalite.aio.threads import CHORES
+from kafkalite.common.acls import check_acl
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.formats.schemas.apis.create_acls import (
     CREATE_ACLS,
@@ -20,7 +21,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.rights import OPERATIONS
-from kafkalite.storage.acls import add_acls, check_acl
+from kafkalite.storage.acls import add_acls
 
 
 async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:

@@ -8,6 +8,7 @@ from typing import Any
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES
+from kafkalite.common.topic_state import check_name
 from kafkalite.errors import ConfigError, InvalidRequestError, InvalidTopicError, KafkaliteError
 from kafkalite.formats.schemas.apis.create_topics import (
     CREATE_TOPICS,
@@ -26,7 +27,6 @@ from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import REFUSALS
 from kafkalite.server.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
-from kafkalite.storage.catalog import check_name
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from kafkalite.aio.threads import CHORES
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.schemas.apis.delete_records import (
     DELETE_RECORDS,
@@ -18,7 +19,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.storage.catalog import TopicState
 
 ALL = -1
 

@@ -5,6 +5,7 @@ from itertools import groupby
 from typing import Final, TypeVar
 
 from kafkalite.aio.threads import SCANS
+from kafkalite.common.acls import has_name
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.schemas.apis.delete_acls import DeleteAclsFilter
 from kafkalite.formats.schemas.apis.describe_acls import (
@@ -21,7 +22,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.rights import OPERATIONS
-from kafkalite.storage.acls import acls_of, has_name
+from kafkalite.storage.acls import acls_of
 
 W = TypeVar("W", bound=str)
 

@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from kafkalite.aio.threads import SCANS
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.schemas.apis.describe_configs import (
     DESCRIBE_CONFIGS,
@@ -20,7 +21,6 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.topics import MAX_QUOTED
 from kafkalite.storage import group_config
-from kafkalite.storage.catalog import TopicState, check_name
 
 SENSITIVE: Final = {"super.users"}
 """Settings whose values are withheld, as in Kafka: this one names users."""

@@ -7,6 +7,7 @@ classic group, so that every tool shows the members in local processes.
 from collections import defaultdict
 
 from kafkalite.aio.threads import SCANS
+from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.schemas.apis.describe_groups import (
     DESCRIBE_GROUPS,
@@ -28,7 +29,6 @@ from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.offsets import group_not_found
 
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:

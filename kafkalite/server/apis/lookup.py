@@ -7,6 +7,8 @@ that a crash cannot take back what a client has read.
 from typing import NamedTuple
 
 from kafkalite.aio.threads import READS
+from kafkalite.common.operation import NO_RECORD
+from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, envelope, native
 from kafkalite.formats.records.compression import NONE
@@ -18,8 +20,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.storage import key_index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.quotas import CONSUMER
@@ -65,11 +65,11 @@ def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
 
 def _entry(snapshot: Snapshot, topic: TopicState, request: LookupRequest) -> _KeyEntry:
     snapshot.refresh(topic)
-    key_index.refuse_missing(topic)
+    require_key_index(topic)
     log_ids = topic.log_ids
     log_id = topic.log_id(request.partition)
     offset = snapshot.key_offset(log_id, request.record_key)
-    row = None if offset == key_index.NO_RECORD else next(snapshot.batches(log_id, offset), None)
+    row = None if offset == NO_RECORD else next(snapshot.batches(log_id, offset), None)
     is_published = row is None or row.position < snapshot.positions.published
     return _KeyEntry(len(log_ids), log_id, snapshot.key_end_offset(log_id, request.record_key), row, is_published)
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.aio.threads import COMMITS, READS
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.formats.schemas.apis.metadata import (
     METADATA,
@@ -31,7 +32,6 @@ from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.rights import NOT_ASKED
 from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
-from kafkalite.storage.catalog import TopicState, check_name
 
 FIRST_WITHOUT_NAME: Final = 12
 """The first version in which a topic may be named by its id."""

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from kafkalite.aio.threads import CHORES
+from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.schemas.apis.offset_delete import (
     OFFSET_DELETE,
@@ -25,7 +26,6 @@ from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.storage.offsets import group_not_found
 
 
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:

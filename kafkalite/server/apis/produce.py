@@ -15,6 +15,7 @@ from itertools import compress
 from typing import Any, Final
 
 from kafkalite.aio.threads import READS, SCANS
+from kafkalite.common.topic_state import check_name
 from kafkalite.errors import (
     InvalidProducerEpochError,
     InvalidRecordError,
@@ -46,7 +47,6 @@ from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
 from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
 from kafkalite.server.produce_rules import RefusedRecordsError, check_replicas
 from kafkalite.server.producer_order import Sequenced
-from kafkalite.storage.catalog import check_name
 from kafkalite.storage.quotas import PRODUCER
 
 ALL: Final = -1

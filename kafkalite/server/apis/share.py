@@ -9,8 +9,8 @@ from functools import partial
 from itertools import count
 from typing import Any, Final
 
-from kafkalite.aio.steps import NothingYet, nothing_yet
 from kafkalite.aio.threads import COMMITS, READS, SCANS
+from kafkalite.aio.waiting import NothingYet, nothing_yet
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
     MAX_DELAY_MS,

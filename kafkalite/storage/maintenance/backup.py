@@ -27,7 +27,7 @@ removes none meanwhile, the backup shares CLEANER from before its snapshot to th
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -44,6 +44,7 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
+from kafkalite.model import Progress
 from kafkalite.storage import frame, index, recovery, segment, superblock
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import Index, Positions
@@ -62,9 +63,6 @@ CHUNK_BYTES: Final = 16 << 20
 UNFINISHED: Final = "-unfinished"
 LOCK_NAME: Final = "backup-lock"
 STORE_NAME: Final = "store"
-
-Progress = Callable[[int, int], object]
-"""Called as `progress(copied, total)`, counted in journal bytes."""
 
 
 class BackupReport(NamedTuple):

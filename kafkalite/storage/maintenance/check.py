@@ -28,6 +28,7 @@ import msgpack
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
+from kafkalite.model import Progress
 from kafkalite.storage import index, key_index, recovery, segment
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import BATCH, END, Frame
@@ -35,7 +36,7 @@ from kafkalite.storage.index import Index, Positions
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.maintenance import damaged_files as wreck
 from kafkalite.storage.maintenance import salvage
-from kafkalite.storage.maintenance.salvage import Lost, Owners, Progress, Salvage
+from kafkalite.storage.maintenance.salvage import Lost, Owners, Salvage
 from kafkalite.storage.opening import is_trusted
 from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.recovery import Derivation, Scan, SegmentPath

@@ -32,6 +32,8 @@ from typing import Any, Final, NamedTuple
 import lmdb
 import msgpack
 
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -46,9 +48,9 @@ from kafkalite.formats.records.envelope import parse
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.schemas.internal_records import NO_TIMESTAMP, OffsetCommit, TransactionLog, decode
 from kafkalite.log import log
+from kafkalite.model import Progress
 from kafkalite.storage import index, internal, segment
-from kafkalite.storage.catalog import CATALOG_LOG, TopicState
-from kafkalite.storage.commit import Append
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import BatchRow, ProducerState
 from kafkalite.storage.maintenance import compaction, published
@@ -57,9 +59,6 @@ from kafkalite.storage.maintenance.segment_space import delete_rows, free_segmen
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
-
-Progress = Callable[[int, int], object]
-"""Called as `progress(compacted, total)`, counted in partitions."""
 
 THREAD: Final = "kafkalite-cleaner"
 LATER_SECONDS: Final = 10.0

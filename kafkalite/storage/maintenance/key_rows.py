@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import lmdb
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.key_index import Builder
 from kafkalite.storage.removal import Removed

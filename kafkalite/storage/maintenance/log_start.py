@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
+from kafkalite.common.operation import Append
+from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, index
-from kafkalite.storage.catalog import CATALOG_LOG, TopicState
-from kafkalite.storage.commit import Append
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 

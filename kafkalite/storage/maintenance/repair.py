@@ -36,6 +36,7 @@ from kafkalite.errors import (
     StoreNotFoundError,
     StoreVersionError,
 )
+from kafkalite.model import Progress
 from kafkalite.storage import frame, index, replacement, segment, superblock
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
@@ -43,15 +44,7 @@ from kafkalite.storage.journal import Journal
 from kafkalite.storage.maintenance.check import Report, check, check_journal, matches_index, slot_problems
 from kafkalite.storage.maintenance.damaged_files import damaged_slots, read_superblock
 from kafkalite.storage.maintenance.lost_outcomes import Rescued
-from kafkalite.storage.maintenance.salvage import (
-    NEW_EPOCH,
-    Damage,
-    Lost,
-    Progress,
-    Salvage,
-    Torn,
-    salvage_whole,
-)
+from kafkalite.storage.maintenance.salvage import NEW_EPOCH, Damage, Lost, Salvage, Torn, salvage_whole
 from kafkalite.storage.opening import NO_BOOT_ID
 from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.segment import Header

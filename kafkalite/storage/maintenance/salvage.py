@@ -31,7 +31,7 @@ batches. If they were committed, they become plain ones. If not, they lose their
 
 import contextlib
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -54,6 +54,7 @@ from kafkalite.formats.records.envelope import (
     sealed,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
+from kafkalite.model import Progress
 from kafkalite.storage import catalog, frame, segment
 from kafkalite.storage.acls import RESTRICTED
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, Fact
@@ -73,9 +74,6 @@ from kafkalite.storage.maintenance.lost_outcomes import LostOutcomes, Outcomes, 
 from kafkalite.storage.place import Place
 from kafkalite.storage.recovery import End
 from kafkalite.storage.superblock import State
-
-Progress = Callable[[int, int], object]
-"""Called as `progress(read, total)`, counted in bytes."""
 
 NO_LIMIT: Final = 1 << 64
 """Greater than every position."""

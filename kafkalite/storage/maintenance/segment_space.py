@@ -29,11 +29,12 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalog, index, internal, recovery, segment, upload_state
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.commit import Append, Copy, Relocation
+from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.frame import ALIGNMENT
 from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError, StoreExistsError
+from kafkalite.model import Progress
 from kafkalite.storage import index, opening, recovery, segment, superblock
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.journal import Journal
@@ -197,7 +198,7 @@ class Builder:
         self._fd = disk.open_file(path, write=True, create=True)  # private: the original's mode is not known
         return self._fd
 
-    def finish(self, end: End, era: int, progress: backup.Progress | None) -> int:
+    def finish(self, end: End, era: int, progress: Progress | None) -> int:
         """Derive the index, check the store, and rename it into place; return the number of its records.
 
         The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.

@@ -10,11 +10,12 @@ import os
 from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError
+from kafkalite.model import Progress
 from kafkalite.storage import replacement, segment
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.lost_outcomes import Rescued
-from kafkalite.storage.maintenance.salvage import Progress, Salvage
+from kafkalite.storage.maintenance.salvage import Salvage
 from kafkalite.storage.place import Place, place_at
 from kafkalite.storage.removal import Removed
 from kafkalite.system import disk

@@ -10,7 +10,7 @@ import pytest
 
 from kafkalite import Delivery, KafkaTimeoutError, RecordMetadata, Store, StoreFullError, UnknownTopicError
 from kafkalite.api.store import engine_of
-from kafkalite.storage.commit import Operation
+from kafkalite.common.operation import Operation
 from tests.kit.manual_clock import ManualClock, until
 
 OpenStore = Callable[..., Store]

@@ -27,7 +27,7 @@ from kafkalite import (
     config,
 )
 from kafkalite.api.store import engine_of
-from kafkalite.storage.commit import Operation
+from kafkalite.common.operation import Operation
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
 

@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Operation
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -27,7 +28,6 @@ from kafkalite.errors import (
 )
 from kafkalite.local.transactions import transaction_log
 from kafkalite.model import RecordMetadata
-from kafkalite.storage.commit import Operation
 from kafkalite.storage.place import resolve
 from kafkalite.system import background
 from tests.default.storage.kit import Fault, values

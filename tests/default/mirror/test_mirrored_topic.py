@@ -11,11 +11,11 @@ import pytest
 import kafkalite
 from kafkalite import OffsetConflictError, Store, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
 from kafkalite.server.transactions import ProducerOf
-from kafkalite.storage.commit import Append
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import offsets, rows
 from tests.kit.wire_client import one_record_batch

@@ -14,6 +14,8 @@ import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
+from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -23,9 +25,6 @@ from kafkalite.remote import extensions
 from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
 from kafkalite.storage import upload_state
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append
-from kafkalite.storage.key_index import Expectation
 from tests.conftest import OpenStore
 from tests.kit.proxy import Cut, Proxy
 

@@ -7,9 +7,9 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
+from kafkalite.common.acls import CLUSTER
 from kafkalite.server import authorizer
 from kafkalite.server.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules
-from kafkalite.storage.acls import CLUSTER
 from kafkalite.storage.quotas import alter_quotas
 
 BOB = ClientIdentity("User:bob", "10.0.0.7")

@@ -12,6 +12,8 @@ import pytest
 import kafkalite
 from kafkalite import errors
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.records import batch, compression, control, kafka_v2
 from kafkalite.formats.records.envelope import (
     CONTROL,
@@ -37,8 +39,6 @@ from kafkalite.server.partition_log import (
     Produced,
     Wanted,
 )
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
 from tests.default.formats.records.test_batch import whole
 from tests.default.local.read.test_log_reader_isolation import Wire

@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
+from kafkalite.common.acls import CLUSTER
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis import APIS
 from kafkalite.formats.schemas.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
@@ -32,7 +33,6 @@ from kafkalite.formats.schemas.fields import MISSING, NO_UUID, Array, Field, Fix
 from kafkalite.model import ResourceType
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.rights import REFUSALS
-from kafkalite.storage.acls import CLUSTER
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
 

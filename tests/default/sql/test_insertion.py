@@ -14,8 +14,8 @@ from kafkalite.local.groups.admin import STATEMENT_GROUP
 
 pytest.importorskip("duckdb")
 
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import control, native
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
 

@@ -22,11 +22,11 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import engine as engine_module
 from kafkalite.storage import segment, superblock
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.journal import Journal

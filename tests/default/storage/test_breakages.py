@@ -7,9 +7,9 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import (
     LOG,

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import (
     InvalidPartitionsError,
     InvalidTopicError,
@@ -15,7 +16,6 @@ from kafkalite.errors import (
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse
 from kafkalite.storage import catalog, index
-from kafkalite.storage.catalog import TopicState
 from kafkalite.storage.engine import Engine
 from tests.default.storage.kit import values
 
@@ -24,13 +24,13 @@ VALUE = {"id": bytes(16), "logs": [[16, 3]], "settings": {"retention_ms": 5}, "c
 
 @pytest.mark.parametrize("name", ["a", ".a", "a.", "...", "A-Z_0.9", "x" * 249])
 def test_names_that_kafka_allows(name: str) -> None:
-    catalog.check_name(name)
+    check_name(name)
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a b", "a/b", "é", "a\n", "x" * 250, "__consumer_offsets", None, 7])
 def test_names_that_are_refused(name: str) -> None:
     with pytest.raises(InvalidTopicError, match="is"):
-        catalog.check_name(name)
+        check_name(name)
 
 
 def test_partitions_of_one_extent_and_of_several() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import (
     OffsetConflictError,
     OutcomeUnknownError,
@@ -20,7 +21,7 @@ from kafkalite.errors import (
 )
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import index, segment
-from kafkalite.storage.commit import Append, NeedsSegment, Operation
+from kafkalite.storage.commit import NeedsSegment
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import HEADER_SIZE
 from kafkalite.storage.index import ProducerState

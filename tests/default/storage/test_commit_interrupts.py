@@ -9,8 +9,8 @@ from typing import Any, Self
 
 import pytest
 
+from kafkalite.common.operation import Append, Operation
 from kafkalite.storage import commit
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.default.storage.kit import LOG, Fault, Killed, append, batch

@@ -20,7 +20,7 @@ from kafkalite import (
     Topic,
     optional,
 )
-from kafkalite.storage.encoder import RawColumns
+from kafkalite.common.encoder import RawColumns
 from kafkalite.system import clock
 
 OpenStore = Callable[..., Store]

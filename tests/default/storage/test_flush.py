@@ -12,9 +12,9 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
 from kafkalite.storage import index
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import Index

@@ -12,9 +12,9 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import NO_RECORD, Append
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
 from kafkalite.storage import catalog_changes, index, key_index, segment
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.follower import Follower
 from kafkalite.storage.leadership import write_leader
@@ -138,7 +138,7 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
     log_id = topic._state.log_id(0)
     for store in copies:
         with engine_of(store).reading, engine_of(store).snapshot() as transaction:
-            assert key_index.latest(transaction, log_id, b"gone") == key_index.NO_RECORD
+            assert key_index.latest(transaction, log_id, b"gone") == NO_RECORD
             assert key_index.latest(transaction, log_id, b"kept") == 1
 
 

@@ -2,13 +2,13 @@
 
 import pytest
 
+from kafkalite.common.operation import NO_RECORD, Append
 from kafkalite.errors import UnsupportedError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.storage import index, key_index
-from kafkalite.storage.commit import Append
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.key_index import MAX_KEY_BYTES, NO_RECORD, row_key
+from kafkalite.storage.key_index import MAX_KEY_BYTES, row_key
 from tests.default.storage.kit import LOG
 
 

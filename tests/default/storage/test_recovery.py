@@ -10,9 +10,9 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError, KafkaliteError, SequenceError
 from kafkalite.storage import frame, segment
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk

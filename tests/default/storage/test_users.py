@@ -9,8 +9,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.credentials import MECHANISMS
 from kafkalite.storage import users
-from kafkalite.storage.users import MECHANISMS
 
 
 def proof_is(store: kafkalite.Store, name: str, password: str) -> bool:

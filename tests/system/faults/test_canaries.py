@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from kafkalite.backend import Commit
+from kafkalite.common.operation import Operation
 from kafkalite.errors import KafkaliteError
 from kafkalite.local.writer import LocalWriter
 from kafkalite.storage import flush, frame
-from kafkalite.storage.commit import Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import Frame

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.api.store import engine_of
-from kafkalite.storage.commit import Append
+from kafkalite.common.operation import Append
 from kafkalite.storage.place import resolve
 from tests.default.storage.kit import batch, where
 from tests.kit.faults import (

@@ -11,9 +11,9 @@ import pytest
 import kafkalite
 from kafkalite import OffsetConflictError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
-from kafkalite.storage.commit import Append
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import rows
 from tests.default.mirror.test_mirrored_topic import OpenTransaction, add, add_unusual_records

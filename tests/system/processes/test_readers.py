@@ -9,8 +9,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.storage import index
-from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
 from kafkalite.system import wakeup
 from tests.conftest import OpenStore

@@ -18,7 +18,7 @@ import pytest
 
 import kafkalite
 from kafkalite.storage.place import resolve
-from kafkalite.storage.schedule import Schedule
+from kafkalite.storage.schedule import CleanerScheduler
 from kafkalite.system import background, disk
 from tests.kit.forks import Forked, die_at
 from tests.kit.procs import AckFile
@@ -38,7 +38,7 @@ MOST_STEPS = 2000
 def keep_at_once() -> None:
     """Let the background thread do what it is asked for in the thread that asks: the same steps in every run."""
     background.after = lambda seconds, task: task()
-    Schedule._check_after = lambda *_: None  # type: ignore[method-assign]  # a timer would never end
+    CleanerScheduler._check_after = lambda *_: None  # type: ignore[method-assign]  # a timer would never end
 
 
 def appends(path: Path, acks: Path, step: int, settings: dict[str, Any]) -> int:

@@ -8,12 +8,12 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata
 from kafkalite.local.groups.admin import describe_group
 from kafkalite.local.share_groups.admin import topic_ids
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import MEMBERS
 
 ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)

@@ -8,10 +8,10 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.local.groups.group_log import Loaded, TopicLookup, committed, groups, load, members_of
 from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
 from kafkalite.storage import internal
-from kafkalite.storage.commit import Append
 from kafkalite.storage.internal import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 from tests.conftest import OpenStore

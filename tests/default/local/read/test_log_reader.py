@@ -10,13 +10,14 @@ from hypothesis import strategies as st
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, StoreFullError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.default.storage.kit import LOG, append, batch, flip, frames_of
@@ -32,7 +33,7 @@ def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
 
 
 @pytest.fixture
-def topic(engine: Engine) -> catalog.TopicState:
+def topic(engine: Engine) -> TopicState:
     """A topic of batches with 1, 2 … 6 records: offsets 0 to 20."""
     state = engine.create_topic("t", 2, {})
     for count in range(1, 7):
@@ -40,7 +41,7 @@ def topic(engine: Engine) -> catalog.TopicState:
     return state
 
 
-def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, topic: catalog.TopicState) -> None:
+def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, topic: TopicState) -> None:
     bases = [0, 1, 3, 6, 10, 15]
     for start in range(21):
         base = max(base for base in bases if base <= start)
@@ -49,7 +50,7 @@ def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, top
     assert offsets(engine, 0, partition=1) == []
 
 
-def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: catalog.TopicState) -> None:
+def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 21)
     assert not found.has_next()
     assert found.next_batch() is None
@@ -61,7 +62,7 @@ def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: c
     assert found.offset == 22
 
 
-def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: catalog.TopicState) -> None:
+def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.journal._maps.clear()
     no_map = Kind("no map", ("read" if disk.MAPS_PIN_SPACE else "map").__eq__, errno.EMFILE, looks=True)
@@ -72,7 +73,7 @@ def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic
     assert list(fetched.columns.offsets) == [0]
 
 
-def test_only_what_is_published_is_read(engine: Engine, topic: catalog.TopicState) -> None:
+def test_only_what_is_published_is_read(engine: Engine, topic: TopicState) -> None:
     engine.committer.submit([append(b"not yet")], 60)
     assert offsets(engine, 0) == list(range(21))
     assert log_reader.bounds(engine, topic, [0, 1]) == {0: (0, 21), 1: (0, 0)}
@@ -81,7 +82,7 @@ def test_only_what_is_published_is_read(engine: Engine, topic: catalog.TopicStat
     assert offsets(engine, 0) == list(range(22))
 
 
-def test_removed_offsets_are_out_of_range(engine: Engine, topic: catalog.TopicState) -> None:
+def test_removed_offsets_are_out_of_range(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.commit(Operation([Append(CATALOG_LOG, catalog.batch_of([catalog.start_fact(LOG, 6)]))]))
     with pytest.raises(OffsetOutOfRangeError, match="the first one left is 6"):
@@ -91,7 +92,7 @@ def test_removed_offsets_are_out_of_range(engine: Engine, topic: catalog.TopicSt
     assert log_reader.offset_at(engine, topic, 0, 0) == 6
 
 
-def test_a_topic_deleted_under_a_reader(engine: Engine, topic: catalog.TopicState) -> None:
+def test_a_topic_deleted_under_a_reader(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="deleted"):
@@ -116,7 +117,7 @@ def test_a_damaged_batch_is_an_error_and_its_neighbours_are_read(path: Path) -> 
 
 
 def test_a_pointer_that_moved_is_followed_once_more(
-    engine: Engine, topic: catalog.TopicState, monkeypatch: pytest.MonkeyPatch
+    engine: Engine, topic: TopicState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = LogReader(engine, topic, 0, 0)
     assert found.has_next()

@@ -11,12 +11,12 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.system import clock

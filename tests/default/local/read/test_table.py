@@ -9,10 +9,10 @@ import pytest
 
 from kafkalite import JSON, ConfigError, OffsetConflictError, Store, Topic, TopicSettingsError
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import checkpoint
-from kafkalite.storage.commit import Append
 from kafkalite.storage.key_index import ROW, row_key
 from kafkalite.storage.maintenance.compaction import compact
 from kafkalite.storage.schedule import cleaner_of

@@ -13,12 +13,12 @@ from kafkalite import (
 )
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Exchange
+from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.local.share_groups import member, state_machine
 from kafkalite.storage import catalog
-from kafkalite.storage.commit import Append
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, lag

@@ -10,9 +10,9 @@ from kafkalite import (
     Topic,
 )
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, InvalidRecordStateError, StoreVersionError
 from kafkalite.storage import index
-from kafkalite.storage.commit import Append
 from kafkalite.storage.place import resolve
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, spans

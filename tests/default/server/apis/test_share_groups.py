@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
 from kafkalite.formats.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
@@ -50,7 +51,6 @@ from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.server import share_groups
 from kafkalite.server.leader_epoch import NOT_LEADING
 from kafkalite.server.server import Server, serve
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.system import clock
 from tests.default.server.test_transactions import Producer
 from tests.kit.settings_script import GROUP, Script

@@ -9,10 +9,10 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
 from kafkalite.storage import catalog, index, recovery, segment, superblock
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import Positions
 from kafkalite.storage.maintenance import check
 from kafkalite.storage.place import resolve

@@ -11,13 +11,13 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import compression, control, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2
 from kafkalite.formats.records.envelope import HEADER_SIZE, MAGIC_V2, TRANSACTIONAL, SealedBatch, parse, seal
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import frame, index
-from kafkalite.storage.commit import Append, Operation
 from kafkalite.storage.index import BatchRow
 from kafkalite.storage.maintenance import compaction, published
 from kafkalite.storage.maintenance.compaction import Batch, Latest, compacted, rest_of

@@ -10,12 +10,12 @@ import pytest
 import kafkalite
 from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.errors import StoreLocationError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage import index, segment, superblock
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.commit import Append
 from kafkalite.storage.maintenance import repair as repair_module
 from kafkalite.storage.maintenance.salvage import Damage, Lost
 from kafkalite.storage.maintenance.segment_space import _rewrite

@@ -6,10 +6,10 @@ letter: the store already holds the record, and the group could not pass it othe
 
 from typing import Any
 
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.operation import Append
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage.commit import Append
-from kafkalite.storage.encoder import TopicEncoder
 from kafkalite.system import clock
 
 

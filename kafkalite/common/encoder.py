@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
+from kafkalite.common.operation import NO_RECORD, Expectation
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
     ConfigError,
@@ -26,8 +28,6 @@ from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, serialize_column
 from kafkalite.model import Headers
-from kafkalite.storage.catalog import TopicState
-from kafkalite.storage.key_index import NO_RECORD, Expectation
 from kafkalite.system import clock
 
 K = TypeVar("K")

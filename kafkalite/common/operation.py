@@ -1,0 +1,69 @@
+"""An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it."""
+
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, Final, NamedTuple
+
+from kafkalite.common.topic_state import TopicState
+from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.system import disk
+
+FIRST_RECEIPT_ID: Final = 7 << 60
+"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.commits`)."""
+
+
+NO_RECORD: Final = -1
+"""In place of an offset: the key has no record, or its last record is a tombstone."""
+
+
+class Append(NamedTuple):
+    """One batch for one log. With `expected_end`, only if the log ends there.
+
+    With `due_ms`, a time for each record, it must pass through `delayed.schedule`.
+    """
+
+    log_id: int
+    batch: SealedBatch
+    topic: TopicState | None = None
+    expected_end: int | None = None
+    due_ms: Sequence[int] = ()
+
+
+class Operation:
+    """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
+
+    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets")
+
+    is_local_producer: ClassVar[bool] = False
+    """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
+    is_limited: ClassVar[bool] = True
+    """Whether `max_commit_bytes` applies."""
+
+    def __init__(self, appends: Sequence[Append] = (), decide: Callable[[Any], Sequence[Append]] | None = None) -> None:
+        self.appends = appends
+        self.decide = decide
+        """Computes `appends` from a `WritableSnapshot`, under the write lock. Only a local store sets it."""
+        self.offsets: Sequence[int] = ()
+        self.end = 0
+        self.error: BaseException | None = None
+        self.is_done = False
+        self.may_start_sequence = True
+        """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
+
+
+def new_producer_id() -> int:
+    """Return a new random producer id. It needs no record, so no power cut can lose it.
+
+    Of a million ids, two are the same with a probability of 1 in 16 million.
+    """
+    return int.from_bytes(disk.random_bytes(8)) % FIRST_RECEIPT_ID
+
+
+class Expectation(NamedTuple):
+    """A commit's precondition: the offset of a key's last record, or `NO_RECORD`. Without a key, the log's end."""
+
+    topic: TopicState
+    log_id: int
+    key: bytes | None
+    offset: int
+    partition_count: int = 0
+    """The number of partitions when the key was read, if it must not change. An empty topic can get more."""
