@@ -342,8 +342,10 @@ class ShareGroup(Generic[K, V]):
         workers: int = 1,
         concurrency: int = 1,
         lifespan: Callable[[], object] | None = None,
+        retries: int | None = None,
         backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
+        dead_letter: str | Topic[Any, Any] | None = None,
         until: Literal["end"] | None = None,
     ) -> None:
         """Process the group's records in worker processes, until SIGTERM, Ctrl-C or `stop`.
@@ -353,8 +355,8 @@ class ShareGroup(Generic[K, V]):
         lock for as long as its handler runs.
 
         A record whose handler raises is delivered again, to any worker, after a delay. A record whose worker is killed
-        is delivered again at once. After `max_delivery_count` deliveries, or if it cannot be deserialized, a record is
-        logged and archived, and copied to the dead letter topic if there is one.
+        is delivered again at once, which also uses up a retry. When it has no retries left, or if it cannot be
+        deserialized, a record is logged and archived, and copied to the dead letter topic if there is one.
 
         Args:
             handler: A function, plain or `async def`, that takes a record, and accepts it by returning. Workers import
@@ -364,15 +366,19 @@ class ShareGroup(Generic[K, V]):
             lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
                 function that returns a context manager. It may be asynchronous if the handler is. What it yields,
                 unless that is `None`, is the handler's second argument.
+            retries: How many times to retry a record after the handler raises. `None` means the group's
+                `max_delivery_count` minus one, which is 4 by default.
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
                 about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
+            dead_letter: The dead letter topic or its name. `None` uses the group's.
             until: With "end", return when all existing records are finished. With `None`, wait for new records.
 
         Raises:
             ConfigError: An argument is not valid, or workers cannot import the handler.
             ConcurrentUseError: The group is used in a `with` block.
+            UnknownTopicError: The dead letter topic does not exist.
             WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned an awaitable.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
@@ -384,8 +390,10 @@ class ShareGroup(Generic[K, V]):
             workers=workers,
             concurrency=concurrency,
             lifespan=lifespan,
+            retries=retries,
             backoff=backoff,
             job_timeout=job_timeout,
+            dead_letter=dead_letter,
             until=until,
         )
 

@@ -139,7 +139,6 @@ def work(
     topics: Sequence[str],
     is_share_group: bool,
     lifespan: str | None,
-    retries: int,
     on_error: Literal["raise", "skip", "dead_letter"] | None,
     dead_letter: str | None,
     burst: bool,
@@ -163,7 +162,7 @@ def work(
     begin = partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json())
     found = load_handler(handler, path)
     options["lifespan"] = None if lifespan is None else load_handler(lifespan, path)
-    options |= {"until": "end" if burst else None, "begin": begin}
+    options |= {"until": "end" if burst else None, "begin": begin, "dead_letter": dead_letter}
     types = {"key": _load_type(key, path), "value": _load_type(value, path)}
     if is_share_group and on_error is not None:
         raise click.UsageError(
@@ -181,19 +180,15 @@ def work(
             return
         handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
         if is_share_group:
-            queue = opened.share_group(
-                group, handles, max_delivery_count=retries + 1, dead_letter=dead_letter, **limits
-            )
+            queue = opened.share_group(group, handles, **limits)
             status = pool.run_share_group(queue, found, watch=watch, **options)
         else:
             members = opened.consumer_group(group, handles, config=settings)
-            status = pool.run(
-                members, found, retries=retries, on_error=on_error, dead_letter=dead_letter, watch=watch, **options
-            )
+            status = pool.run(members, found, on_error=on_error, watch=watch, **options)
     output.note(_summary(status, monotonic() - started))
 
 
-def _share_settings(given: dict[str, str]) -> dict[str, int]:
+def _share_settings(given: dict[str, str]) -> dict[str, Any]:
     """Return the settings of a share group's members, from -c."""
     known = {name.replace(".", "_"): text for name, text in given.items()}
     for name, text in known.items():

@@ -231,7 +231,8 @@ def amount(number: Any) -> str:
 def errors_page() -> str:
     """Return the page that lists each error with its bases, Kafka code, meaning and fix."""
     categories = [row for row in errors.ERRORS if errors.KafkaliteError in row.__bases__]
-    overview = [(f"[`{row.__name__}`](#{slug(row.__name__)})", _meaning(row), row.fix) for row in categories]
+    overview = [(f"`{row.__name__}`", _meaning(row), f"[{row.fix}](#{slug(row.__name__)})") for row in categories]
+    overview.insert(0, ("`KafkaliteError`", _meaning(errors.KafkaliteError), "See its category."))
     sections = "\n".join(map(_category_section, categories))
     return f"""# Errors
 
@@ -239,7 +240,7 @@ def errors_page() -> str:
 All errors are in `kafkalite.errors`, and inherit from `KafkaliteError`. Each is in one of five categories, by what the
 caller does next:
 
-{table(("category", "meaning", "what to do"), *overview)}
+{table(("class", "meaning", "what to do"), *overview)}
 A broker's error code that has no class of its own raises `KafkaliteError` itself.
 
 Each message says what failed, with which value, and how to fix it. `.code` is the equivalent Kafka error code, or

@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union, Unpack
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.retries import Backoff
-from kafkalite.api.subscription import CHOICES, check_topics, error_settings
+from kafkalite.api.subscription import CHOICES, check_dead_letter, check_topics, error_settings
 from kafkalite.api.topic import Topic
 from kafkalite.api.workers.arguments import (
     MAX_WORKERS,
@@ -81,7 +81,7 @@ from kafkalite.api.workers.messages import (
 )
 from kafkalite.api.workers.share_work import TOPIC_SECONDS, with_current_topics
 from kafkalite.api.workers.worker import main
-from kafkalite.backend import Backend, ShareConfig, ShareMember
+from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, ShareMember
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import log
@@ -172,8 +172,7 @@ def run(
 ) -> Status:
     """Implement `ConsumerGroup.run`. This thread calls `watch` periodically."""
     check_count("workers", workers, MAX_WORKERS)
-    if type(retries) is not int or retries < 0:
-        raise ConfigError(f"retries={retries!r} is not valid: pass 0 or more")
+    attempts = _attempts(retries)
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
@@ -181,7 +180,7 @@ def run(
     backend, settings = group._backend, _error_settings(group, on_error, dead_letter)
     job = Job(
         backend.opener(), type(group), group.group_id, group._subscription, settings,
-        (group._on_assigned, group._on_revoked, group._on_lost), retries + 1, checked_handling(handler, **options),
+        (group._on_assigned, group._on_revoked, group._on_lost), attempts, checked_handling(handler, **options),
     )  # fmt: skip
     check_picklable(job)
     if settings["dead_letter"] is not None:  # no producer will create it, so do not wait for it
@@ -201,6 +200,8 @@ def run_share_group(
     handler: Handler,
     *,
     workers: int = 1,
+    retries: int | None = None,
+    dead_letter: "str | Topic[Any, Any] | None" = None,
     watch: Callable[[Status], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
     **options: Unpack[Options],
@@ -210,7 +211,7 @@ def run_share_group(
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
     group._backend.use()
-    config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
+    config = _share_config(group, retries, dead_letter)
     job = Job(
         group._backend.opener(), type(group), group.group_id, config, {},
         (None, None, None), config.max_delivery_count, checked_handling(handler, **options),
@@ -270,6 +271,26 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
             RuntimeWarning,
             stacklevel=4,
         )
+
+
+def _attempts(retries: object, max_attempts: int | None = None) -> int:
+    """Return how many times a record is attempted. Raises `ConfigError`."""
+    if type(retries) is not int or retries < 0 or (max_attempts is not None and retries >= max_attempts):
+        valid = "0 or more" if max_attempts is None else f"0 to {max_attempts - 1}"
+        raise ConfigError(f"retries={retries!r} is not valid: pass {valid}")
+    return retries + 1
+
+
+def _share_config(group: "ShareGroup[Any, Any]", retries: int | None, dead_letter: Any) -> ShareConfig:
+    """Return the group's configuration, with the delivery limit and `dead_letter` replaced if they were passed."""
+    config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
+    if retries is not None:
+        config = config._replace(max_delivery_count=_attempts(retries, MAX_DELIVERY_COUNT))
+    if dead_letter is not None:
+        name = error_settings(None, dead_letter)["dead_letter"]
+        config = config._replace(dead_letter=group._backend.topics.get(name))
+        check_dead_letter(group._backend, name, [source.topic.name for source in config.sources])
+    return config
 
 
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:

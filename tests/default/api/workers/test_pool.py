@@ -46,6 +46,20 @@ def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
         group.run(handle)
 
 
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store, kind: str) -> None:
+    fill(store, [b"a"])
+    group = getattr(store, kind)("g", "jobs")
+    with pytest.raises(kafkalite.ConfigError, match="retries=-1 is not valid"):
+        group.run(handle, retries=-1)
+    with pytest.raises(kafkalite.ConfigError, match="dead_letter=7 is not valid"):
+        group.run(handle, dead_letter=7)
+    with pytest.raises(kafkalite.ConfigError, match="a topic that the group itself reads"):
+        group.run(handle, dead_letter="jobs")
+    with pytest.raises(kafkalite.UnknownTopicError):
+        group.run(handle, dead_letter="missing")
+
+
 def test_more_workers_than_partitions_are_told_the_way_out(store: kafkalite.Store) -> None:
     fill(store, [b"a"], [b"b"])
     with pytest.warns(RuntimeWarning, match="5 workers for 2 partitions.* 3 will have nothing to do.*a share group"):

@@ -25,11 +25,10 @@ def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def run(store: kafkalite.Store, handler: Any, *, is_queue: bool, attempts: int = 3, **options: Any) -> pool.Status:
     """Run the group "g" on the topic "jobs", by default to its end."""
-    options = {"until": "end", "backoff": 0.01} | options
+    options = {"until": "end", "retries": attempts - 1, "backoff": 0.01, "dead_letter": "dead"} | options
     if is_queue:
-        queue = store.share_group("g", "jobs", max_delivery_count=attempts, dead_letter="dead")
-        return pool.run_share_group(queue, handler, **options)
-    return pool.run(store.consumer_group("g", "jobs"), handler, retries=attempts - 1, dead_letter="dead", **options)
+        return pool.run_share_group(store.share_group("g", "jobs"), handler, **options)
+    return pool.run(store.consumer_group("g", "jobs"), handler, **options)
 
 
 def letters(store: kafkalite.Store) -> dict[bytes | None, str]:

@@ -109,6 +109,17 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
     assert (status.handled, status.letters) == (2, 1)
 
 
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_both_kinds_of_group_take_the_same_retry_options(store: kafkalite.Store, kind: str) -> None:
+    fill(store, [b"bad"])
+    group = getattr(store, kind)("g", "jobs", dead_letter=store.topic("overridden"))
+    group.run(handlers.fail_at_bad, retries=2, backoff=0.01, dead_letter="dead", until="end")
+    assert values("began") == ["bad"] * 3
+    (letter,) = store.topic("dead").read()
+    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "3")
+    assert list(store.topic("overridden").read()) == []
+
+
 def test_letter_and_offset_are_one_commit(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     before = store.admin.stats()
