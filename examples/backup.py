@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 
 import kafkalite
+from kafkalite.errors import StoreExistsError
 
 
 def main() -> None:
@@ -34,7 +35,7 @@ def main() -> None:
 
             try:
                 store.backup(directory / "monday.klite")
-            except kafkalite.StoreExistsError:
+            except StoreExistsError:
                 print("overwriting it: refused")
 
         (directory / "meter.klite").unlink()  # simulate data loss

@@ -16,8 +16,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from kafkalite import GroupInfo, PartitionStats, Stats, Store
+from kafkalite import GroupInfo, Store
 from kafkalite.errors import missing_extra
+from kafkalite.stats import PartitionStats, Stats
 
 try:
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily

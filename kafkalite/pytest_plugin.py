@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import kafkalite
+from kafkalite.errors import ClosedError
 
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
@@ -32,7 +33,7 @@ def kafkalite_store() -> Iterator[kafkalite.Store]:
         yield store
         try:
             report = store.check()
-        except kafkalite.ClosedError:
+        except ClosedError:
             return
     if not report.ok:
         pytest.fail(f"the test left a damaged store: {report}", pytrace=False)

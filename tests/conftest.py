@@ -37,8 +37,9 @@ import hypothesis
 import pytest
 
 import kafkalite
+from kafkalite.errors import ClosedError
 from kafkalite.storage.engine import Engine, open_engine
-from kafkalite.storage.maintenance.check import check
+from kafkalite.storage.maintenance.check import Report, check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit.ledger import Reporter
@@ -307,12 +308,12 @@ def open_store(tmp_path: Path) -> Iterator[OpenStore]:
     assert [str(report) for report in reports if report is not None and not report.ok] == []
 
 
-def check_and_close(target: Path | str, store: kafkalite.Store) -> kafkalite.Report | None:
+def check_and_close(target: Path | str, store: kafkalite.Store) -> Report | None:
     """What the check says; `None` if there is no store any more."""
     try:
         with store:
             return store.check()
-    except kafkalite.ClosedError:
+    except ClosedError:
         pass
     if target == ":memory:" or not Path(target).exists():
         return None

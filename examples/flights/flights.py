@@ -30,7 +30,7 @@ from typing import Final, NamedTuple
 
 import zstandard
 
-from kafkalite import ConfigError
+from kafkalite.errors import ConfigError
 
 PACKAGED: Final = "flights-2013-01.csv.zst"
 PACKAGED_COUNT: Final = 27_004

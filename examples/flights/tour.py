@@ -23,6 +23,7 @@ from examples.flights.readers import Reading, read_at_once
 from examples.flights.replay import midnight_near_the_end, replay
 from examples.flights.report import Report
 from examples.flights.summary import summarize
+from kafkalite.errors import ConfigError
 
 TOPIC: Final = "flights"
 CRASH_TOPIC: Final = "crash-proof"
@@ -48,7 +49,7 @@ def run(report: Report, options: Options) -> None:
     started = perf_counter()
     flights = read_flights(options.data, limit=options.limit)
     if not flights.rows:
-        raise kafkalite.ConfigError(f"{flights.name} holds no flights; pass a file with at least one row")
+        raise ConfigError(f"{flights.name} holds no flights; pass a file with at least one row")
     with _workshop(keep=options.keep) as workshop:
         path = _new_store_path(options.store or workshop / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
@@ -129,7 +130,7 @@ def _share(report: Report, path: Path, total: int, workshop: Path, members: int)
 
 def _new_store_path(path: Path) -> Path:
     if path.exists():
-        raise kafkalite.ConfigError(f"{path} exists, and the demo needs a new store; pass a different path")
+        raise ConfigError(f"{path} exists, and the demo needs a new store; pass a different path")
     return path
 
 

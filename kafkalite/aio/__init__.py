@@ -10,8 +10,8 @@
 
 Locks and flushes run in a small thread pool, and concurrent appends share a commit. A task that waits for records on a
 local store uses no thread. Canceling a task does not withdraw records that it has appended or sent, does not skip any
-record that it was reading, and aborts its open transaction. Errors, records, serdes and settings are imported from
-`kafkalite`.
+record that it was reading, and aborts its open transaction. Records and serdes are imported from `kafkalite`, and
+errors from `kafkalite.errors`.
 """
 
 from kafkalite.aio.admin import Admin

@@ -6,12 +6,13 @@ from typing import Any, Final, Literal, TypeVar
 
 import rich_click as click
 
-from kafkalite import Acl, Store, UnsupportedError
+from kafkalite import Acl, Store
 from kafkalite.api.store import engine_of, remote_access_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.errors import UnsupportedError
 from kafkalite.storage.acls import is_restricted
 
 ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]

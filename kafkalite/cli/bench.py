@@ -25,6 +25,7 @@ from kafkalite.cli import counts, output
 from kafkalite.cli.app import LazyGroup, examples
 from kafkalite.cli.command import ENVIRONMENT
 from kafkalite.cli.options import command_config_option, connect, json_option, settings_option
+from kafkalite.errors import StorePermissionError, UnsupportedError
 
 MAX_LATENCIES: Final = 10_000
 PERCENTILES: Final = (50.0, 95.0, 99.0, 99.9)
@@ -288,7 +289,7 @@ def _watched(what: str, total: int) -> Iterator[Callable[[int], None]]:
 
 def _report(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:
     durability = None
-    with suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
+    with suppress(UnsupportedError, StorePermissionError):
         durability = store.settings["durability"]
     if as_json:
         output.print_json({**result.members(), "durability": durability, "store": store.location})

@@ -13,6 +13,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
 from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.storage.maintenance.check import Report
 
 LOST_COLUMNS = ("topic", "partition", "log", "first offset", "last offset")
 NUMBERS = LOST_COLUMNS[1:]
@@ -37,7 +38,7 @@ def check(store: str, *, as_json: bool) -> None:
         sys.exit(FAILED)
 
 
-def facts(store: str, report: kafkalite.Report) -> dict[str, Any]:
+def facts(store: str, report: Report) -> dict[str, Any]:
     """Convert a report to a JSON object."""
     return {
         "store": str(Path(store).absolute()),
@@ -73,7 +74,7 @@ def print_lost(heading: str, lost: Any) -> None:
         print_table(LOST_COLUMNS, rows, right=NUMBERS)
 
 
-def _print(store: str, report: kafkalite.Report) -> None:
+def _print(store: str, report: Report) -> None:
     print_facts(
         {
             "store": store,

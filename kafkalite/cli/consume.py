@@ -33,6 +33,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import PositionSpec, bounds_of
 from kafkalite.cli.record_format import FormatError, Printer, RawRecord, printer
+from kafkalite.errors import StorePermissionError, UnknownPartitionError
 from kafkalite.system.signals import WAIT_SECONDS
 
 PLAIN: Final = r"%v\n"
@@ -139,7 +140,7 @@ def _delivering(
     store: str, opened: kafkalite.Store, topics: Sequence[str], *, follow: bool
 ) -> AbstractContextManager[object]:
     """Open a local store for writing too, if scheduled records may have to be delivered and the user may do that."""
-    with suppress(kafkalite.StorePermissionError):
+    with suppress(StorePermissionError):
         if not is_url(store) and (follow or any(any(get_topic(opened, name).scheduled()) for name in topics)):
             return open_store(store, write=True)
     return nullcontext()
@@ -205,7 +206,7 @@ def _scans(
         known = bounds_of(topic)
         for number in partitions:
             if number not in known:
-                raise kafkalite.UnknownPartitionError(
+                raise UnknownPartitionError(
                     f"topic {name!r} has partitions 0 to {topic.partition_count - 1}, but not {number}"
                 )
         wanted = sorted(set(partitions) or set(known))

@@ -12,6 +12,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.options import is_url
 from kafkalite.cli.position import bounds_of
+from kafkalite.stats import PartitionStats
 
 MAX_BATCHES: Final = 300_000
 """Counting this many batches takes about a second."""
@@ -36,13 +37,13 @@ class Count(NamedTuple):
         return output.plural(self.offsets, "offset") if self.records is None else output.plural(self.records, "record")
 
 
-def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkalite.PartitionStats]:
+def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[PartitionStats]:
     """Return the partitions of these topics, with record counts where they are affordable."""
     if not names:
         return []
     if not is_url(opened.location) and opened.admin.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
         found = [
-            kafkalite.PartitionStats(name, number, *bounds)
+            PartitionStats(name, number, *bounds)
             for name in names
             for number, bounds in bounds_of(opened.topic(name, create=False)).items()
         ]
@@ -54,7 +55,7 @@ def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[kafkali
     ]
 
 
-def total(partitions: Iterable[kafkalite.PartitionStats]) -> Count:
+def total(partitions: Iterable[PartitionStats]) -> Count:
     """Add up partitions."""
     found = list(partitions)
     counts = [one.records for one in found if one.records is not None]
@@ -62,7 +63,7 @@ def total(partitions: Iterable[kafkalite.PartitionStats]) -> Count:
     return Count(len(found), sum(counts) if len(counts) == len(found) else None, offsets)
 
 
-def by_topic(partitions: Iterable[kafkalite.PartitionStats]) -> dict[str, Count]:
+def by_topic(partitions: Iterable[PartitionStats]) -> dict[str, Count]:
     """Add up the partitions of each topic."""
     return {name: total(found) for name, found in groupby(partitions, lambda one: one.topic)}
 

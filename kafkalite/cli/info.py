@@ -13,13 +13,15 @@ from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.journal_walk import OpenJournal, open_journal
 from kafkalite.cli.options import is_url, json_option, open_store, store_or_url_argument
+from kafkalite.errors import StorePermissionError, UnsupportedError
+from kafkalite.stats import PartitionStats
 from kafkalite.storage import segment, superblock
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import Positions
 from kafkalite.storage.place import Place
 from kafkalite.system import disk
 
-Partitions = Sequence[kafkalite.PartitionStats]
+Partitions = Sequence[PartitionStats]
 
 STATES: Final = {
     "sealed": "closed cleanly",
@@ -60,9 +62,9 @@ def _show_remote(store: str, *, as_json: bool) -> None:
     settings, stats = None, None
     with open_store(store) as opened:
         cluster_id, partitions = opened.admin.cluster_id, opened.admin.partition_stats()
-        with contextlib.suppress(kafkalite.UnsupportedError, kafkalite.StorePermissionError):
+        with contextlib.suppress(UnsupportedError, StorePermissionError):
             settings = dict(opened.settings)
-        with contextlib.suppress(kafkalite.StorePermissionError):
+        with contextlib.suppress(StorePermissionError):
             stats = opened.admin.stats()
     topics = counts.by_topic(partitions)
     if as_json:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from kafkalite import CorruptRecordError, NotAStoreError, StoreNotFoundError
+from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import batch
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.storage import catalog, segment, superblock

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import rich_click as click
 
-from kafkalite import CorruptRecordError
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.journal_walk import Damage, Logs, OpenJournal, open_journal
 from kafkalite.cli.options import json_option, store_argument
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.compression import CODEC_NAMES
 from kafkalite.formats.records.envelope import Envelope, parse

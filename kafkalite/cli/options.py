@@ -28,6 +28,7 @@ from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import ARGUMENT, ENVIRONMENT, OPTION, store_of
 from kafkalite.cli.position import PositionType
 from kafkalite.config import without_login
+from kafkalite.errors import StoreNotFoundError, UnknownTopicError
 
 MAX_SHOWN_TOPICS: Final = 10
 _HIDDEN: Final = r"\1…"
@@ -176,7 +177,7 @@ def open_store(store: str, *, write: bool = False) -> kafkalite.Store:
     """Open an existing store, read-only unless `write`. Raises the errors of `kafkalite.connect`."""
     try:
         return connect(store, create=False, read_only=not write)
-    except kafkalite.StoreNotFoundError as error:
+    except StoreNotFoundError as error:
         raise CommandFailedError(
             f"there is no store at {store}: check the path, or create one with `kafkalite topic create {store} TOPIC`"
         ) from error
@@ -186,7 +187,7 @@ def get_topic(opened: kafkalite.Store, name: str) -> kafkalite.Topic[bytes, byte
     """Return an existing topic; raises `CommandFailedError`, which suggests a similar name."""
     try:
         return opened.topic(name, create=False)
-    except kafkalite.UnknownTopicError as error:
+    except UnknownTopicError as error:
         store, names = opened.location, opened.topics()
         near = get_close_matches(name, names, n=1)
         hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:MAX_SHOWN_TOPICS])}"

@@ -29,6 +29,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import span_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
+from kafkalite.errors import ClosedError
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
@@ -171,7 +172,7 @@ class _Sender:
     def _send(self, line: bytes, name: str, number: int) -> None:
         try:
             self._send_record(self._read(line))
-        except kafkalite.ClosedError:
+        except ClosedError:
             raise
         except (FormatError, kafkalite.KafkaliteError) as error:
             self.failed += 1

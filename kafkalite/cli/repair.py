@@ -11,6 +11,7 @@ from kafkalite.cli.check import lost_fact, print_lost
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
+from kafkalite.storage.maintenance.repair import RepairReport
 
 OUTCOMES = {
     "healthy": "no damage: nothing was changed",
@@ -45,7 +46,7 @@ def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
         sys.exit(FAILED)
 
 
-def _facts(report: kafkalite.RepairReport) -> dict[str, object]:
+def _facts(report: RepairReport) -> dict[str, object]:
     return {
         "store": str(report.path),
         "outcome": report.outcome,
@@ -68,7 +69,7 @@ def _facts(report: kafkalite.RepairReport) -> dict[str, object]:
     }
 
 
-def _print(report: kafkalite.RepairReport) -> None:
+def _print(report: RepairReport) -> None:
     shown: dict[str, object] = {
         "store": report.path,
         "result": OUTCOMES[report.outcome].format(was="would be" if report.dry_run else "was"),

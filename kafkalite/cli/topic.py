@@ -21,6 +21,7 @@ from kafkalite.cli.options import (
     store_or_url_argument,
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
+from kafkalite.stats import PartitionStats
 
 SHOWN_SCHEDULED: Final = 20
 
@@ -129,7 +130,7 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
         fail()
 
 
-def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.PartitionStats]) -> dict[str, Any]:
+def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> dict[str, Any]:
     return {
         "topic": found.name,
         "settings": found.settings,
@@ -141,7 +142,7 @@ def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.
     }
 
 
-def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[kafkalite.PartitionStats]) -> None:
+def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> None:
     total = counts.total(partitions)
     unit = "offsets" if total.records is None else "records"
     output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})

@@ -33,6 +33,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand, log_screen
+from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
 
 BACKOFF: Final = "initial=1,factor=5,maximum=600,jitter=0.2"
@@ -55,7 +56,7 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
             return backoff_of(float(text))
         pairs = (part.partition("=") for part in text.split(","))
         return kafkalite.Backoff(**{name.strip(): float(number) for name, _, number in pairs})
-    except kafkalite.ConfigError as error:
+    except ConfigError as error:
         raise click.BadParameter(str(error)) from error
     except (TypeError, ValueError) as error:
         raise click.BadParameter(f"{text!r} is not valid: pass seconds, or some of {BACKOFF}") from error

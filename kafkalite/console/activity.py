@@ -9,6 +9,8 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 import kafkalite
+from kafkalite.errors import StorePermissionError
+from kafkalite.stats import Stats
 
 
 class TopicTotals(NamedTuple):
@@ -27,7 +29,7 @@ class Sample(NamedTuple):
     """The state of a store at one moment, by topic or group name."""
 
     time: float
-    stats: kafkalite.Stats | None
+    stats: Stats | None
     """None if the backend has no journal, or the user may not describe the cluster."""
     topics: Mapping[str, TopicTotals]
     groups: Mapping[str, kafkalite.GroupInfo]
@@ -50,10 +52,10 @@ class Sampler:
         groups = {one.group_id: one for one in self._store.admin.groups()}
         return Sample(time, self._stats(), topics, groups)
 
-    def _stats(self) -> kafkalite.Stats | None:
+    def _stats(self) -> Stats | None:
         try:
             stats = self._store.admin.stats() if self._has_journal else None
-        except kafkalite.StorePermissionError:
+        except StorePermissionError:
             return None
         self._has_journal = stats is not None and stats.journal_bytes is not None
         return stats if self._has_journal else None
@@ -107,7 +109,7 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
     }
 
 
-def _compare_stats(before: kafkalite.Stats, now: kafkalite.Stats, seconds: float) -> dict[str, Any]:
+def _compare_stats(before: Stats, now: Stats, seconds: float) -> dict[str, Any]:
     flushes = max(0, now.flushes - before.flushes)
     flush_seconds = now.flush_seconds - before.flush_seconds
     return {

@@ -17,6 +17,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 import kafkalite
+from kafkalite.errors import DeserializationError
 
 CONTROL: Final = frozenset(map(chr, range(32))) - frozenset("\t\n\r")
 LONG_BYTES: Final = 8
@@ -35,7 +36,7 @@ MAX_INDENTED_BYTES: Final = 32 << 20
 Kind = Literal["auto", "text", "json", "int", "msgpack", "hex"]
 
 _ESCAPES: Final = re.compile(r"\\[\\/]|(?:\\u[0-9a-fA-F]{4})+")
-_DECODING_ERRORS: Final = (kafkalite.DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError)
+_DECODING_ERRORS: Final = (DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError)
 _BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode

@@ -29,6 +29,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
+from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.formats.row_text import as_text
 from kafkalite.model import utc_time
 
@@ -72,7 +73,7 @@ class PersistentQueries:
     def _all(self) -> list[Row]:
         try:
             self._store.topic(CATALOG_TOPIC, create=False)
-        except kafkalite.UnknownTopicError:  # which needs no DuckDB
+        except UnknownTopicError:  # which needs no DuckDB
             return []
         result = self._store.sql("SHOW QUERIES")
         return [dict(zip(result.columns, row, strict=True)) for row in result]
@@ -167,7 +168,7 @@ def main(store: str, write: str = "") -> None:
             is_windowed = result.is_endless and not is_confirmed and WINDOW_CLAUSE.search(code) is not None
             _print_rows(result, adds_window=is_windowed and not WINDOW_COLUMN.search(code))
     except kafkalite.KafkaliteError as error:
-        if isinstance(error, kafkalite.StorePermissionError) and "read_only=True" in str(error):
+        if isinstance(error, StorePermissionError) and "read_only=True" in str(error):
             _print({"needs_confirmation": True} if write else {"error": READ_ONLY})
         else:
             _print({"error": _shortened(str(error), MAX_ERROR_CHARACTERS)})

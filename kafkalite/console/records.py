@@ -12,6 +12,7 @@ from kafkalite.console import search
 from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, Kind, field_paths, field_texts, full_text, render
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.search import Cursor, Filter, RawRecord, open_topic
+from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX
 from kafkalite.formats.tables.registered import Schemas
 
@@ -121,7 +122,7 @@ class Records:
 
     def _read(self, topic: str, partition: int, offset: int) -> RawRecord:
         handle = open_topic(self._store, topic)
-        with contextlib.suppress(kafkalite.OffsetOutOfRangeError):
+        with contextlib.suppress(OffsetOutOfRangeError):
             for record in handle.read(partition, start=offset, until=offset + 1):
                 return record
         raise ValueError(f"partition {partition} has no record at offset {offset}: it may have been deleted")

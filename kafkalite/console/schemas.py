@@ -17,6 +17,7 @@ import msgspec
 import kafkalite
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.search import open_topic
+from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.tables.registered import TOPIC
 
 MAX_LINES: Final = 5000
@@ -100,7 +101,7 @@ class Subjects:
     def _catch_up(self) -> None:
         try:
             topic = open_topic(self._store, TOPIC)
-        except kafkalite.UnknownTopicError:
+        except UnknownTopicError:
             self._reset(None)
             return
         start, end = topic.beginning_offsets()[0], topic.end_offsets()[0]

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 import kafkalite
 from kafkalite.console.display import full_text, render, searchable_text
 from kafkalite.console.listing import Row
+from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
 
@@ -42,8 +43,8 @@ def open_topic(store: kafkalite.Store, name: str, topic_id: str | None = None) -
     """Open an existing topic. With an id, refuse a topic that has replaced the one that the user saw."""
     try:
         topic = store.topic(name, create=False)
-    except kafkalite.UnknownTopicError:  # its advice is for programs
-        raise kafkalite.UnknownTopicError(f"there is no topic {name!r}: the screen Topics lists them") from None
+    except UnknownTopicError:  # its advice is for programs
+        raise UnknownTopicError(f"there is no topic {name!r}: the screen Topics lists them") from None
     if topic_id not in (None, topic.topic_id):
         raise ValueError(f"topic {name!r} was deleted and created again since this page loaded it: reload the page")
     return topic
@@ -217,7 +218,7 @@ def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
     for number, offset in cursor.items():
         offsets = ranges.get(number)
         if offsets is None or offset > offsets.stop:
-            raise kafkalite.OffsetOutOfRangeError(
+            raise OffsetOutOfRangeError(
                 f"topic {topic.name!r} has no offset {offset} in partition {number}: it was created again or "
                 "restored. Start the search again"
             )

@@ -11,6 +11,7 @@ from kafkalite.console.groups import lag_of
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.live import Live
 from kafkalite.console.search import Filter, open_topic
+from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.formats.tables.registered import Schemas
 
 MAX_SCHEDULED: Final = 100
@@ -43,7 +44,7 @@ class Topics:
         """Describe a topic. Its size and its groups are as of the latest sample."""
         handle, snapshot = open_topic(self._store, topic), self._live.snapshot()
         settings: Mapping[str, Any] = {}
-        with contextlib.suppress(kafkalite.StorePermissionError):  # a consumer needs no DESCRIBE_CONFIGS
+        with contextlib.suppress(StorePermissionError):  # a consumer needs no DESCRIBE_CONFIGS
             settings = handle.settings
         ends = handle.end_offsets(isolation_level="read_uncommitted")
         hidden = sum(max(0, ends.get(number, 0) - end) for number, end in handle.end_offsets().items())
@@ -91,7 +92,7 @@ class Topics:
         """Create a topic that does not exist yet."""
         try:
             open_topic(self._store, topic)
-        except kafkalite.UnknownTopicError:
+        except UnknownTopicError:
             self._store.topic(topic, partitions=partitions, config=settings)
         else:
             raise ValueError(f"topic {topic!r} already exists: choose another name")

@@ -7,7 +7,8 @@ the meantime. Share groups are not mirrored, because their state is more than an
 
 from collections.abc import Iterable, Mapping
 
-from kafkalite import GroupInfo, GroupNotEmptyError, OffsetOutOfRangeError, Store, TopicPartition
+from kafkalite import GroupInfo, Store, TopicPartition
+from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError
 from kafkalite.mirror.mirrored_topic import MirroredTopic
 
 Committed = dict[str, dict[TopicPartition, int]]

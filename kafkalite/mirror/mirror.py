@@ -15,20 +15,15 @@ from itertools import accumulate
 from time import monotonic
 from typing import Final, Literal, NamedTuple
 
-from kafkalite import (
+from kafkalite import KafkaliteError, OutcomeUnknownError, Store, TopicPartition, Transaction, connect
+from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
-    KafkaliteError,
-    OutcomeUnknownError,
     ProducerFencedError,
-    Store,
     StoreGoneError,
     StoreNotFoundError,
-    TopicPartition,
     TopicSettingsError,
-    Transaction,
     UnknownTopicError,
-    connect,
 )
 from kafkalite.mirror.destination import Part, is_cluster, sizes_of
 from kafkalite.mirror.group_offsets import GroupOffsets

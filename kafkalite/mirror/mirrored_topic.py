@@ -21,16 +21,9 @@ from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Self
 
-from kafkalite import (
-    OffsetConflictError,
-    OffsetOutOfRangeError,
-    RecordBatch,
-    Store,
-    TopicPartition,
-    TopicSettingsError,
-    UnknownTopicError,
-)
+from kafkalite import OffsetConflictError, RecordBatch, Store, TopicPartition
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
+from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster
 from kafkalite.mirror.progress import Progress, RawTopic, checksum
 

@@ -20,7 +20,8 @@ from time import monotonic
 from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
-from kafkalite import CorruptRecordError, KafkaTimeoutError, Producer, Store, Topic, TopicPartition
+from kafkalite import KafkaTimeoutError, Producer, Store, Topic, TopicPartition
+from kafkalite.errors import CorruptRecordError
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetMap, OffsetRun
 

@@ -5,14 +5,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from kafkalite import (
-    KafkaTimeoutError,
-    OffsetConflictError,
-    OffsetOutOfRangeError,
-    Store,
-    TopicSettingsError,
-    UnknownTopicError,
-)
+from kafkalite import KafkaTimeoutError, OffsetConflictError, Store
+from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
 from kafkalite.registry.subjects import Change, Subjects
 
 TOPIC: Final = "_schemas"

@@ -14,7 +14,8 @@ import os
 from typing import Any, Final, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
 
-from kafkalite import KafkaliteError, RecordTooLargeError, Store, UnsupportedError
+from kafkalite import KafkaliteError, Store
+from kafkalite.errors import RecordTooLargeError, UnsupportedError
 from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json

@@ -18,15 +18,12 @@ from zlib import crc32
 
 import msgspec
 
-from kafkalite import (
+from kafkalite import KafkaTimeoutError, Producer, Store, Transaction
+from kafkalite.errors import (
     ClosedError,
-    KafkaTimeoutError,
-    Producer,
     ProducerFencedError,
     QueryError,
-    Store,
     TopicSettingsError,
-    Transaction,
     TransactionStateError,
     UnknownTopicError,
 )

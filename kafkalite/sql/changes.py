@@ -4,7 +4,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import NoReturn
 
-from kafkalite import Store, UnsupportedError
+from kafkalite import Store
+from kafkalite.errors import UnsupportedError
 from kafkalite.model import RowChange
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.output import RowOutput

@@ -8,7 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kafkalite import ConfigError, GroupNotFoundError, QueryError, Store, UnknownTopicError, UnsupportedError
+from kafkalite import Store
+from kafkalite.errors import ConfigError, GroupNotFoundError, QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges

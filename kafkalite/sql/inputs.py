@@ -10,7 +10,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from kafkalite import OffsetOutOfRangeError, QueryError
+from kafkalite.errors import OffsetOutOfRangeError, QueryError
 from kafkalite.formats.tables.chunk import Chunk, latest
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import offset_ranges

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import duckdb
 
-from kafkalite import QueryError, UnsupportedError
+from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS, to_bytes

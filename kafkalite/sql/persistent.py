@@ -14,16 +14,18 @@ import msgspec
 
 from kafkalite import (
     GroupMetadata,
-    GroupNotFoundError,
     GroupPartition,
     KafkaliteError,
-    OffsetOutOfRangeError,
     OutcomeUnknownError,
-    ProducerFencedError,
-    QueryError,
     Store,
     TopicPartition,
     Transaction,
+)
+from kafkalite.errors import (
+    GroupNotFoundError,
+    OffsetOutOfRangeError,
+    ProducerFencedError,
+    QueryError,
     UnknownTopicError,
     UnsupportedError,
 )

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import duckdb
 import pyarrow as pa
 
-from kafkalite import OffsetOutOfRangeError, QueryError, UnsupportedError
+from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges

@@ -12,7 +12,8 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
-from kafkalite import QueryError, Store, UnknownTopicError, UnsupportedError
+from kafkalite import Store
+from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.sql.columns import type_name, usage
 from kafkalite.sql.database import Guard, connect
 from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select

@@ -7,7 +7,8 @@ from typing import Any, Final, TypeVar
 
 import duckdb
 
-from kafkalite import QueryError, Store, UnsupportedError
+from kafkalite import Store
+from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, Literal, Self
 
-from kafkalite import ClosedError, ConfigError, KafkaliteError, ProducerFencedError, Store, UnknownTopicError
+from kafkalite import KafkaliteError, Store
+from kafkalite.errors import ClosedError, ConfigError, ProducerFencedError, UnknownTopicError
 from kafkalite.formats.tables.declared import TOPIC
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of

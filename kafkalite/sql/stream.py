@@ -8,7 +8,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from kafkalite import CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.tables import chunk as chunks
 from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches

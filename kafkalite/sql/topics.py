@@ -8,7 +8,8 @@ from typing import Any, Final
 
 import duckdb
 
-from kafkalite import QueryError, Store, Topic, UnsupportedError
+from kafkalite import Store, Topic
+from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.declared import TOPIC, read_declaration
 from kafkalite.formats.tables.layout import Layout, sample

@@ -12,15 +12,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
-    ConfigError,
-    KafkaliteError,
-    NotAStoreError,
-    Store,
-    StoreLocationError,
-    StorePermissionError,
-    StoreVersionError,
-)
+from kafkalite import KafkaliteError, Store
+from kafkalite.errors import ConfigError, NotAStoreError, StoreLocationError, StorePermissionError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import superblock
 from kafkalite.system import disk

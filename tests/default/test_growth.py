@@ -15,15 +15,8 @@ from typing import Any, Final
 import pytest
 
 import kafkalite
-from kafkalite import (
-    ConfigError,
-    InvalidPartitionsError,
-    Producer,
-    Record,
-    Store,
-    Topic,
-    TopicSettingsError,
-)
+from kafkalite import Producer, Record, Store, Topic
+from kafkalite.errors import ConfigError, InvalidPartitionsError, TopicSettingsError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from tests.conftest import OpenStore
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError, CorruptRecordError, QueryError
 from kafkalite.formats.tables.registered import Schemas, UnreadableError
 from kafkalite.mirror import Mirror
 from kafkalite.registry.subjects import Subjects
@@ -30,7 +31,7 @@ def test_queries(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> Non
     catalog.append_many(JUNK, keys=[b"query:junk%d" % number for number in range(len(JUNK))])
     catalog.append(b"[]", key=b"columns:orders")
     store.topic(f"_sql-bad-{bad['id']}", cleanup_policy="compact").append(b"[]", key=b"checkpoint")
-    with pytest.raises(kafkalite.QueryError, match=r"the state of the query 'bad'.* is malformed"):
+    with pytest.raises(QueryError, match=r"the state of the query 'bad'.* is malformed"):
         QueryRunner(store).run(until="end")
     assert [tuple(row)[:2] for row in store.sql("SHOW QUERIES")] == [("bad", "failed"), ("good", "ok")]
     assert [tuple(row) for row in store.sql("SELECT a FROM good")] == [(1,)]
@@ -66,7 +67,7 @@ def test_progress_of_a_mirror(open_store: OpenStore, tmp_path: Path) -> None:
         progress = store.topic("kafkalite-mirror", cleanup_policy="compact")
         progress.append_many(JUNK, keys=[b"bad/%d" % number for number in range(len(JUNK))])
         progress.append_many(JUNK, keys=JUNK)
-    with pytest.raises(kafkalite.CorruptRecordError, match="is not a mirror's"):
+    with pytest.raises(CorruptRecordError, match="is not a mirror's"):
         Mirror(source.location, target.location).run(until="end")
     assert [one.value for one in target.topic("good").read()] == [b"x"]
 
@@ -75,5 +76,5 @@ def test_a_dead_letter_cannot_name_the_topic_of_queries(open_store: OpenStore) -
     store = open_store(":memory:")
     store.topic("_sql")
     store.topic("failed").append(b"{}", key=b"query:q", headers={"_dlq.errors.topic": b"_sql"})
-    with pytest.raises(kafkalite.ConfigError, match="has no source topic"):
+    with pytest.raises(ConfigError, match="has no source topic"):
         kafkalite.resend(store, "failed")

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-import kafkalite
+from kafkalite.errors import UnknownTopicError
 from kafkalite.storage import index
 from tests.conftest import OpenStore
 
@@ -42,7 +42,7 @@ def test_partition_stats_follow_the_catalog_whether_or_not_topics_are_named(open
     store.topic("a")
     assert (ends("b"), ends("a")) == ([("b", 1)], [("a", 0)])
     store.delete_topic("b")
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         ends("b")
     store.topic("b", partitions=2)
     assert ends("b") == [("b", 0), ("b", 0)]

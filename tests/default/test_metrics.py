@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 
 import kafkalite
 from kafkalite.backup import Uploader
+from kafkalite.errors import ClosedError
 from kafkalite.metrics import FAMILIES, StoreCollector
 from kafkalite.server import broker_metrics
 
@@ -56,7 +57,7 @@ def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.St
     store = open_store(tmp_path / "shop.klite")
     collector = StoreCollector(store)
     store.close()
-    with pytest.raises(kafkalite.ClosedError):
+    with pytest.raises(ClosedError):
         collector.collect()
 
 

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 import kafkalite
 from kafkalite.cli import cli, console
+from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.sasl_authenticate import SaslAuthenticateRequest
 
 SECRET = "hunter2"
@@ -36,7 +37,7 @@ def test_errors_of_the_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         calls += [(lambda config: kafkalite.connect("kafka://host:1", config=config), one) for one in configs]
         calls.append((lambda key: kafkalite.serve(store, port=0, tls_cert=key), KEY))
         for call, argument in calls:
-            with pytest.raises(kafkalite.ConfigError) as raised:
+            with pytest.raises(ConfigError) as raised:
                 call(argument)
             assert SECRET not in str(raised.value)
     assert SECRET not in repr(SaslAuthenticateRequest(auth_bytes=SECRET.encode()))

@@ -14,8 +14,9 @@ import pytest
 
 import kafkalite
 import kafkalite.aio
-from kafkalite import OffsetOutOfRangeError, Store, TopicPartition, UnknownTopicError
+from kafkalite import Store, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.errors import OffsetOutOfRangeError, StoreGoneError, TopicSettingsError, UnknownTopicError
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.model import GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
@@ -55,7 +56,7 @@ def test_a_transaction_does_not_commit_offsets_for_a_log_that_was_replaced_meanw
 def test_the_registry_does_not_serve_a_part_of_its_schemas(store: Store) -> None:
     log = SchemaLog(store)
     store.topic("_schemas").alter(partitions=2)
-    with pytest.raises(kafkalite.TopicSettingsError, match="2 partitions"):
+    with pytest.raises(TopicSettingsError, match="2 partitions"):
         log.run(lambda _: (None, []))
 
 
@@ -67,7 +68,7 @@ def test_a_follower_of_a_store_that_a_backup_replaces_gets_an_error(tmp_path: Pa
     with kafkalite.connect(tmp_path / "s.klite") as store:
         follower = store.topic("t").read(until=None)
         shutil.move(store.backup(tmp_path / "backup.klite").path, store.path)
-        with pytest.raises(kafkalite.StoreGoneError):
+        with pytest.raises(StoreGoneError):
             next(follower)
 
 

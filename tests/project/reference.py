@@ -18,6 +18,7 @@ import kafkalite
 from kafkalite import aio, config, errors
 from kafkalite.cli import cli
 from tests.project.docstrings import HEADING, LISTS, docstring_of, entries
+from tests.project.reports import REPORTS
 from tests.system.clients.table import CLIENTS, CODECS, FRAMEWORKS, WORKS
 
 GENERATED = (
@@ -58,7 +59,10 @@ KAFKA_NAMES = {
 SECTIONS = (
     ("Opening a store", ("connect", "Store")),
     ("Topics", ("Topic",)),
-    ("Administration", ("Admin", "Acl", "GroupInfo", "GroupMember", "GroupPartition", "BrokerInfo")),
+    (
+        "Administration",
+        ("Admin", "Acl", "GroupInfo", "GroupMember", "GroupPartition", "BrokerInfo", "Stats", "PartitionStats"),
+    ),
     ("Producing", ("Producer", "Delivery", "RecordMetadata")),
     ("Transactions", ("Transaction",)),
     ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
@@ -232,6 +236,7 @@ def errors_page() -> str:
     """Return the page that lists each error with its bases, Kafka code, meaning and fix."""
     categories = [row for row in errors.ERRORS if errors.KafkaliteError in row.__bases__]
     overview = [(f"`{row.__name__}`", _meaning(row), f"[{row.fix}](#{slug(row.__name__)})") for row in categories]
+    exported = ", ".join(f"`{name}`" for name in kafkalite.__all__ if name in errors.__all__)
     overview.insert(0, ("`KafkaliteError`", _meaning(errors.KafkaliteError), "See its category."))
     sections = "\n".join(map(_category_section, categories))
     return f"""# Errors
@@ -241,6 +246,7 @@ All errors are in `kafkalite.errors`, and inherit from `KafkaliteError`. Each is
 caller does next:
 
 {table(("class", "meaning", "what to do"), *overview)}
+These are also available from `kafkalite`: {exported}.
 A broker's error code that has no class of its own raises `KafkaliteError` itself.
 
 Each message says what failed, with which value, and how to fix it. `.code` is the equivalent Kafka error code, or
@@ -505,16 +511,18 @@ def _range(kind: click.ParamType) -> str:
 
 def api_page() -> str:
     """Return the page that documents every public name except the errors."""
-    names = [name for name in kafkalite.__all__ if not name.startswith("_") and not _is_error(name)]
+    names = [name for name in kafkalite.__all__ if not name.startswith("_") and name not in ("errors", *errors.__all__)]
+    names += REPORTS
     placed = {name for _, wanted in SECTIONS for name in wanted}
     sections = [*SECTIONS, ("Other types", tuple(sorted(set(names) - placed)))]
     parts = [
         f"""# Python API
 
 {GENERATED}
-The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). Internal
-modules, such as `kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have
-their own pages. `timeout=` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds."""
+The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). A report,
+which an operation returns, is imported from the module in its heading. Everything else in internal modules, such as
+`kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have their own pages.
+`timeout=` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds."""
     ]
     for title, wanted in sections:
         there = [name for name in wanted if name in names]
@@ -534,8 +542,8 @@ def asyncio_page() -> str:
 
 {GENERATED}
 `kafkalite.aio` mirrors the [blocking API](api.md). This page lists its signatures, and links each name to its blocking
-counterpart for parameters, results and errors. Records, serdes and errors are imported from `kafkalite`. For examples
-and the effects of cancellation, see the [asyncio guide](../how-to/asyncio.md).
+counterpart for parameters, results and errors. Records and serdes are imported from `kafkalite`, and errors from
+`kafkalite.errors`. For examples and the effects of cancellation, see the [asyncio guide](../how-to/asyncio.md).
 """
     ]
     for name in sorted(aio.__all__, key=lambda name: (name != "connect", name != "Store", name)):
@@ -567,12 +575,9 @@ def _async_entry(node: Any, value: Any, counterpart: str | None) -> str:
     return f"```py\n{signature}\n```\n\n{text}\n"
 
 
-def _is_error(name: str) -> bool:
-    value = getattr(kafkalite, name)
-    return isinstance(value, type) and issubclass(value, errors.KafkaliteError)
-
-
 def _described(name: str) -> str:
+    if name in REPORTS:
+        return _class(name, REPORTS[name], REPORTS[name].__module__)
     value = getattr(kafkalite, name)
     if inspect.isclass(value):
         return _class(name, value)
@@ -597,8 +602,8 @@ def _members(value: type) -> dict[str, list[Any]]:
     return {key: found for key, found in nodes.items() if not key.startswith("_")}
 
 
-def _class(name: str, value: type) -> str:
-    parts = [f"### kafkalite.{name}\n", f"{_docstring(value)}\n"]
+def _class(name: str, value: type, module: str = "kafkalite") -> str:
+    parts = [f"### {module}.{name}\n", f"{_docstring(value)}\n"]
     nodes = _members(value)
     fields = [(key, found[-1]) for key, found in nodes.items() if isinstance(found[-1], ast.AnnAssign)]
     if fields:

@@ -220,7 +220,7 @@ def test_the_reference_is_what_the_code_says(name: str) -> None:
 
 def test_every_public_name_is_on_a_page_of_the_reference() -> None:
     pages = "".join((DOCS / "reference" / name).read_text() for name in ("api.md", "errors.md"))
-    public = [name for name in kafkalite.__all__ if not name.startswith("_")]
+    public = [name for name in kafkalite.__all__ if not name.startswith("_") and name != "errors"]
     assert [name for name in public if f"### kafkalite.{name}\n" not in pages and f"| `{name}` |" not in pages] == []
 
 

@@ -10,10 +10,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.project.docstrings import docstring_of, entries, sections
+from tests.project.reports import REPORTS
 
 MODULES = (
     "kafkalite",
     "kafkalite.aio",
+    "kafkalite.errors",
     "kafkalite.backup",
     "kafkalite.registry",
     "kafkalite.mirror",
@@ -27,8 +29,8 @@ PREFIXES = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD
 def public_objects(module_name: str) -> Iterator[tuple[str, Any]]:
     """Yield a module's public functions and classes, and the methods and properties of those classes."""
     module = importlib.import_module(module_name)
-    for name in module.__all__:
-        value = getattr(module, name)
+    names = {name: getattr(module, name) for name in module.__all__}
+    for name, value in (names | REPORTS if module_name == "kafkalite" else names).items():
         if inspect.isfunction(value) or inspect.isclass(value):
             yield name, value
         for base in value.__mro__ if inspect.isclass(value) else ():

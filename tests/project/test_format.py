@@ -21,6 +21,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
@@ -522,7 +523,7 @@ def test_damage_that_a_later_frame_witnesses_is_told_from_a_torn_end(path: Path,
     restart()
     with pytest.raises(reader.Damaged, match="was on disk"):
         reader.read(path)
-    with pytest.raises(kafkalite.CorruptRecordError, match="proves that data beyond it was acknowledged"):
+    with pytest.raises(CorruptRecordError, match="proves that data beyond it was acknowledged"):
         kafkalite.connect(path)
     flip(file, file.read_bytes().index(b"single"[1:]) - 1)
     assert sound(path) == reader.read(path)
@@ -577,7 +578,7 @@ def test_a_damaged_newest_header_does_not_shorten_the_journal(
     newest = max(file.glob("*.segment"), key=header_number) if file.is_dir() else place
     flip(newest, newest.read_bytes().rindex(b"klsegmnt") + 50)
     restart()
-    with pytest.raises(kafkalite.CorruptRecordError), kafkalite.connect(place):
+    with pytest.raises(CorruptRecordError), kafkalite.connect(place):
         pass
 
 

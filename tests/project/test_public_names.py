@@ -7,6 +7,8 @@ it breaks somebody's program.
 import inspect
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from kafkalite import errors
 from tests.kit import procs
@@ -63,8 +65,9 @@ def test_public_names_exist_once() -> None:
     assert [name for name in kafkalite.__all__ if not hasattr(kafkalite, name)] == []
 
 
-def test_every_error_is_public() -> None:
-    assert kafkalite.errors.__all__ == ["ERRORS", *(row.__name__ for row in errors.ERRORS)]
+def test_other_errors_are_only_in_the_errors_module() -> None:
+    with pytest.raises(AttributeError, match=r"it is kafkalite\.errors\.ConfigError"):
+        getattr(kafkalite, errors.ConfigError.__name__)
 
 
 def test_import_pulls_the_core_libraries_only() -> None:
@@ -82,7 +85,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     store.topic("orders").append(b"1")
 seldom = {"subprocess", "tempfile", "difflib", "kafkalite.storage.maintenance"}
 assert not seldom & set(sys.modules), seldom & set(sys.modules)
-assert {"check", "repair", "vacuum", "Report"} <= set(dir(kafkalite))
+assert {"check", "repair", "vacuum"} <= set(dir(kafkalite))
 """
     with procs.python(code, tmp_path / "shop.klite", env=UNMEASURED) as child:
         child.succeed()
@@ -99,7 +102,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 dear = {"dataclasses", "inspect", "logging", "traceback", "shutil", "socket", "zstandard", "asyncio", "msgspec"}
 dear |= {"hashlib", "secrets", "json", "decimal"}
 assert not dear & set(sys.modules), dear & set(sys.modules)
-assert "Stats" in dir(kafkalite)
+assert "ShareGroup" in dir(kafkalite)
 """
     with procs.python(code, tmp_path / "shop.klite", env=UNMEASURED) as child:
         child.succeed()

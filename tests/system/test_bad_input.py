@@ -9,11 +9,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import (
-    ForkedError,
-    Store,
-    StoreLocationError,
-)
+from kafkalite import Store
+from kafkalite.errors import ForkedError, StoreLocationError
 from tests.default.test_bad_input import store
 from tests.kit import procs
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
@@ -126,15 +123,15 @@ for name in ("s.klite", "s"):
         print("read", [record.value for record in store.topic("t").read()], store.check().ok)
         try:
             store.topic("t").append(b"w")
-        except kafkalite.StorePermissionError as error:
+        except kafkalite.errors.StorePermissionError as error:
             print("append", error)
     try:
         kafkalite.connect(f"{where}/{name}")
-    except kafkalite.StorePermissionError as error:
+    except kafkalite.errors.StorePermissionError as error:
         print("connect", error)
 try:
     kafkalite.connect(f"{where}/new.klite")
-except kafkalite.StorePermissionError as error:
+except kafkalite.errors.StorePermissionError as error:
     print("create", error)
 """
 

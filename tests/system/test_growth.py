@@ -9,12 +9,9 @@ from typing import Final
 
 import pytest
 
-from kafkalite import (
-    Record,
-    Store,
-    UnknownPartitionError,
-)
+from kafkalite import Record, Store
 from kafkalite.api.store import engine_of
+from kafkalite.errors import UnknownPartitionError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.system import wakeup
 from tests.default.test_growth import AN_HOUR, store

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import Store, StoreBusyError
+from kafkalite import Store
+from kafkalite.errors import StoreBusyError
 from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.procs import Child

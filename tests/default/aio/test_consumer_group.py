@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import ClosedError, ConcurrentUseError, FencedMemberError, TopicPartition, UnknownTopicError, aio
+from kafkalite import TopicPartition, aio
+from kafkalite.errors import ClosedError, ConcurrentUseError, FencedMemberError, UnknownTopicError
 from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
 from tests.kit.internals import membership

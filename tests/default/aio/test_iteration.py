@@ -9,19 +9,18 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import RecordBatch, aio
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
     ConfigError,
     DeserializationError,
     InvalidPartitionsError,
     OffsetOutOfRangeError,
-    RecordBatch,
     UnknownPartitionError,
     UnknownTopicError,
-    aio,
 )
-from kafkalite.api.store import engine_of
 from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere

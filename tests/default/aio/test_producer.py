@@ -10,20 +10,17 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
+from kafkalite import KafkaTimeoutError, OffsetConflictError, StoreFullError, aio
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeliveryError,
-    KafkaTimeoutError,
-    OffsetConflictError,
     RecordTooLargeError,
     SerializationError,
-    StoreFullError,
     UnknownPartitionError,
     UnknownTopicError,
-    aio,
 )
-from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, soon, turns, values
 from tests.default.storage.kit import held_elsewhere

@@ -11,15 +11,14 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import TopicPartition, aio
+from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
     ConfigError,
     InvalidGroupIdError,
     InvalidRecordStateError,
-    TopicPartition,
     UnknownTopicError,
-    aio,
 )
 from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values

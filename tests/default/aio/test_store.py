@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import aio
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeliveryError,
@@ -17,9 +19,7 @@ from kafkalite import (
     StoreSettingsError,
     TopicSettingsError,
     UnknownTopicError,
-    aio,
 )
-from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere

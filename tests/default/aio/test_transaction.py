@@ -7,18 +7,14 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
+from kafkalite import GroupMetadata, OffsetConflictError, RecordMetadata, TopicPartition, aio
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     FencedMemberError,
-    GroupMetadata,
-    OffsetConflictError,
     ProducerFencedError,
-    RecordMetadata,
     StoreBusyError,
-    TopicPartition,
     TransactionStateError,
-    aio,
 )
 from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import held, in_loop, soon, turns, values

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 import kafkalite
+from kafkalite.errors import UnsupportedError
 
 pytest.importorskip("pyarrow")
 
@@ -186,7 +187,7 @@ def test_without_the_extra_the_error_says_how_to_get_it(
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
     monkeypatch.delitem(__import__("sys").modules, "kafkalite.api.arrow", raising=False)
-    with pytest.raises(kafkalite.UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
+    with pytest.raises(UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
         store.topic("orders").to_arrow()
 
 

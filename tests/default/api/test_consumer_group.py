@@ -10,16 +10,10 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kafkalite import (
-    ConfigError,
-    ConsumerGroup,
-    OffsetOutOfRangeError,
-    Topic,
-    TopicPartition,
-)
+from kafkalite import ConsumerGroup, Topic, TopicPartition
 from kafkalite.api.in_flight import InFlight
 from kafkalite.api.store import engine_of
-from kafkalite.errors import FencedMemberError, StoreBusyError
+from kafkalite.errors import ConfigError, FencedMemberError, OffsetOutOfRangeError, StoreBusyError
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import PROBE_SECONDS, Heartbeat
 from kafkalite.local.groups.member import Membership

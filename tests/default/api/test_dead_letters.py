@@ -6,8 +6,10 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import DeadLetter, ResendReport
+from kafkalite import DeadLetter
 from kafkalite.api import dead_letters as module
+from kafkalite.api.dead_letters import ResendReport
+from kafkalite.errors import ConfigError, GroupNotEmptyError, UnknownTopicError
 
 SOURCE = [("_dlq.errors.topic", b"orders")]
 
@@ -68,9 +70,9 @@ def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: p
 @pytest.mark.parametrize(
     ("headers", "error", "text"),
     [
-        ([], kafkalite.ConfigError, "offset 3 has no source topic"),
-        ([("_dlq.errors.topic", b"gone")], kafkalite.UnknownTopicError, "no topic 'gone' to resend"),
-        ([("_dlq.errors.topic", b"failed")], kafkalite.ConfigError, "cannot be resent to 'failed'"),
+        ([], ConfigError, "offset 3 has no source topic"),
+        ([("_dlq.errors.topic", b"gone")], UnknownTopicError, "no topic 'gone' to resend"),
+        ([("_dlq.errors.topic", b"failed")], ConfigError, "cannot be resent to 'failed'"),
     ],
 )
 def test_an_error_keeps_earlier_transactions(
@@ -92,17 +94,17 @@ def test_an_error_keeps_earlier_transactions(
 
 
 def test_invalid_arguments_are_refused(store: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         kafkalite.dead_letters(store, "failed")
     store.topic("failed")
     for to in ("failed", "failed.skipped"):
-        with pytest.raises(kafkalite.ConfigError, match="cannot be resent to"):
+        with pytest.raises(ConfigError, match="cannot be resent to"):
             kafkalite.resend(store, "failed", to=to)
-    with pytest.raises(kafkalite.ConfigError, match="where="):
+    with pytest.raises(ConfigError, match="where="):
         kafkalite.resend(store, "failed", where="a")  # type: ignore[arg-type]
     store.topic("failed.skipped").append(b"other")
     for call in (kafkalite.dead_letters, kafkalite.resend):
-        with pytest.raises(kafkalite.ConfigError, match="use that name for nothing else"):
+        with pytest.raises(ConfigError, match="use that name for nothing else"):
             call(store, "failed")
 
 
@@ -115,7 +117,7 @@ def test_another_member_never_causes_a_false_success(store: kafkalite.Store, mon
         with monkeypatch.context() as patch:
             patch.setattr(module, "MAX_STALL_SECONDS", 0)
             patch.setattr(module, "RETRY_SECONDS", 0)
-            with pytest.raises(kafkalite.GroupNotEmptyError, match="holds dead letters"):
+            with pytest.raises(GroupNotEmptyError, match="holds dead letters"):
                 kafkalite.resend(store, "failed")
 
         def sleep(seconds: float) -> None:

@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import Store, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.errors import InvalidTimestampError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.share_groups.state_machine import MAX_SPANS
 from kafkalite.storage import delayed
@@ -72,7 +73,7 @@ def test_timestamp_rules_count_from_the_due_time(store: Store, manual_clock: Man
     stamped = store.topic("stamped", message_timestamp_type="LogAppendTime")
     for topic in (limited, stamped):
         topic.append(b"x", delay=30)
-    with pytest.raises(kafkalite.InvalidTimestampError):
+    with pytest.raises(InvalidTimestampError):
         limited.append(b"x", delay=30, timestamp_ms=clock.now_ms())
     due_ms = clock.now_ms() + 30_000
     manual_clock.jump(50)
@@ -93,7 +94,7 @@ def test_settings_that_change_while_records_wait_refuse_none(store: Store, manua
 
 def test_retention_does_not_remove_a_record_as_it_arrives(store: Store, manual_clock: ManualClock) -> None:
     topic, now_ms = store.topic("t", retention_ms=100_000), clock.now_ms()
-    with pytest.raises(kafkalite.InvalidTimestampError, match="retention_ms=100000"):
+    with pytest.raises(InvalidTimestampError, match="retention_ms=100000"):
         topic.append(b"refused", delay=101, timestamp_ms=now_ms)
     for delay in (10, 60):
         topic.append(b"x", delay=delay)

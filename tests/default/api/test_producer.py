@@ -10,24 +10,19 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
+from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, Topic, config
+from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Operation
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeliveryError,
     InvalidTopicError,
-    KafkaTimeoutError,
-    OutcomeUnknownError,
     RecordTooLargeError,
     SerializationError,
-    Store,
     StoreFailedError,
-    StoreFullError,
-    Topic,
     UnknownTopicError,
-    config,
 )
-from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Operation
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
 

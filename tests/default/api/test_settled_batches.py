@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Delivery, DeliveryError, KafkaTimeoutError, UnknownTopicError, aio
+from kafkalite import Delivery, KafkaTimeoutError, aio
+from kafkalite.errors import DeliveryError, UnknownTopicError
 from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.kit.races import PATIENCE_S, Pause, paused_after_settling

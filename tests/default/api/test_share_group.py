@@ -9,16 +9,17 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import Store, Topic
+from kafkalite.api.acquisitions import Pace
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
     ConfigError,
-    Store,
-    Topic,
+    InvalidGroupIdError,
+    InvalidRecordStateError,
+    UnknownTopicError,
 )
-from kafkalite.api.acquisitions import Pace
-from kafkalite.api.store import engine_of
-from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records import control, native
 from kafkalite.model import ShareRecord
 from kafkalite.system import background

@@ -13,17 +13,16 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
-    JSON,
+from kafkalite import JSON, Store
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeliveryError,
-    Store,
     StoreNotFoundError,
     StoreSettingsError,
     UnknownTopicError,
 )
-from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.kit.manual_clock import until
 

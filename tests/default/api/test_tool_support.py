@@ -6,15 +6,16 @@ import pytest
 
 import kafkalite
 from kafkalite import GroupMetadata, TopicPartition
+from kafkalite.errors import ConfigError, InvalidRecordError, StoreGoneError
 
 
 def test_records_can_be_sent_without_validation() -> None:
     with kafkalite.connect(":memory:") as store:
         topic = store.topic("t", cleanup_policy="compact", max_message_bytes=1024)
         with store.transaction() as transaction:
-            with pytest.raises(kafkalite.InvalidRecordError):
+            with pytest.raises(InvalidRecordError):
                 transaction.send_many(topic, [b"x"])
-            with pytest.raises(kafkalite.ConfigError):
+            with pytest.raises(ConfigError):
                 transaction.send_many(topic, [b"x"], timestamps_ms=[2**63], validate=False)
             transaction.send_many(topic, [bytes(2000)], timestamps_ms=[-1], validate=False)
         assert [(record.key, record.value, record.timestamp_ms) for record in topic.read()] == [(None, bytes(2000), -1)]
@@ -33,7 +34,7 @@ def test_ping_fails_once_the_store_was_moved(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "old") as store:
         store.ping()
         (tmp_path / "old").rename(tmp_path / "new")
-        with pytest.raises(kafkalite.StoreGoneError):
+        with pytest.raises(StoreGoneError):
             store.ping()
 
 

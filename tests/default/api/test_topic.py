@@ -12,19 +12,15 @@ import msgspec
 import pytest
 
 import kafkalite
-from kafkalite import (
-    JSON,
-    MSGPACK,
+from kafkalite import JSON, MSGPACK, OffsetConflictError, Store, config
+from kafkalite.errors import (
     ConfigError,
     InvalidTopicError,
-    OffsetConflictError,
     RecordTooLargeError,
     SerializationError,
-    Store,
     TopicSettingsError,
     UnknownPartitionError,
     UnknownTopicError,
-    config,
 )
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.system import clock

@@ -17,6 +17,15 @@ from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backup import Uploader, restore, shipper
 from kafkalite.backup.bucket import sanitized
+from kafkalite.errors import (
+    BackupConflictError,
+    BackupError,
+    ConfigError,
+    CorruptRecordError,
+    NotLeaderError,
+    StoreExistsError,
+    StoreNotFoundError,
+)
 from kafkalite.metrics import StoreCollector
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
@@ -90,7 +99,7 @@ def hooked(hook: Callable[[str], object]) -> Iterator[None]:
 
 
 def unreachable(_: str) -> None:
-    raise kafkalite.BackupError("unreachable")
+    raise BackupError("unreachable")
 
 
 @pytest.fixture
@@ -134,7 +143,7 @@ def test_until_restores_each_upload(site: Site, manual_clock: ManualClock) -> No
         history.append((now(), contents(site.store)))
     assert len(site.names("generations")) == 2
     assert [site.restored(time) for time, _ in history] == [expected for _, expected in history]
-    with pytest.raises(kafkalite.StoreNotFoundError, match="begins at"):
+    with pytest.raises(StoreNotFoundError, match="begins at"):
         site.restored(start)
 
 
@@ -172,13 +181,13 @@ def test_only_flushed_bytes_are_uploaded(site: Site, durability: str) -> None:
 
 
 def test_restore_overwrites_nothing_and_leaves_nothing(site: Site) -> None:
-    with pytest.raises(kafkalite.StoreNotFoundError, match="no complete snapshot"):
+    with pytest.raises(StoreNotFoundError, match="no complete snapshot"):
         site.restored()
     assert not site.bucket.exists()
     site.uploader().sync()
-    with pytest.raises(kafkalite.StoreExistsError, match="never overwrites"):
+    with pytest.raises(StoreExistsError, match="never overwrites"):
         restore(site.url, site.store.path)
-    with pytest.raises(kafkalite.ConfigError, match="time zone"):
+    with pytest.raises(ConfigError, match="time zone"):
         site.restored(datetime(2030, 1, 1))  # noqa: DTZ001  (the error)
     with pytest.raises(ZeroDivisionError):
         restore(site.url, site.directory / "new" / "x.klite", check_progress=lambda *_: 1 / 0)
@@ -223,7 +232,7 @@ def test_damage_in_the_log_is_refused_with_the_time_before_it(site: Site, damage
         uploader.sync()
         history.append(contents(site.store))
     DAMAGES[damage](site.names("log")[2])
-    with pytest.raises(kafkalite.CorruptRecordError, match=r"log/0+3 .* --until") as caught:
+    with pytest.raises(CorruptRecordError, match=r"log/0+3 .* --until") as caught:
         site.restored()
     assert not list(site.directory.glob("restored*"))
     assert site.restored(datetime.fromisoformat(str(caught.value).split()[-1])) == history[1]
@@ -242,7 +251,7 @@ def test_an_older_snapshot_replaces_a_damaged_one(
     DAMAGES[damage](site.names(directory)[1])
     site.assert_restores()
     flip(site.names(directory)[0])
-    with pytest.raises(kafkalite.CorruptRecordError, match="no older snapshot"):
+    with pytest.raises(CorruptRecordError, match="no older snapshot"):
         site.restored()
 
 
@@ -257,7 +266,7 @@ def test_an_older_history_never_replaces_a_damaged_snapshot(site: Site, director
     site.uploader().sync()
     site.assert_restores()
     site.names(directory)[-1].unlink()
-    with pytest.raises(kafkalite.CorruptRecordError):
+    with pytest.raises(CorruptRecordError):
         site.restored()
 
 
@@ -293,7 +302,7 @@ def test_a_damaged_store_gets_no_new_snapshot(tmp_path: Path, manual_clock: Manu
             file.seek(file.read().index(b"precious"))
             file.write(b"P")
         manual_clock.jump(DAY)
-        with pytest.raises(kafkalite.CorruptRecordError, match="kafkalite check"):
+        with pytest.raises(CorruptRecordError, match="kafkalite check"):
             uploader.sync()
         uploader.sync()
         assert site.restored() == expected
@@ -325,7 +334,7 @@ def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *,
         nonlocal steps
         steps += 1
         if steps == failing + 1:
-            raise Killed if is_killed else kafkalite.BackupError("timed out")
+            raise Killed if is_killed else BackupError("timed out")
 
     uploader = site.uploader(snapshot_interval=100, retention=60)
     for seconds in (0, 1, 100, HOUR):
@@ -334,7 +343,7 @@ def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *,
         try:
             with hooked(fail):
                 uploader.sync()
-        except (Killed, kafkalite.BackupError):
+        except (Killed, BackupError):
             if uploaded is not None:
                 assert site.restored() in (uploaded, contents(site.store))
             site.append()
@@ -351,7 +360,7 @@ def test_lag_is_visible_without_an_uploader(site: Site, manual_clock: ManualCloc
         return [one.value for family in families for one in family.samples if "backup_lag" in one.name]
 
     assert lag() == []
-    with hooked(unreachable), pytest.raises(kafkalite.BackupError):
+    with hooked(unreachable), pytest.raises(BackupError):
         site.uploader().sync()
     manual_clock.advance(5)
     assert lag()[0] == 5
@@ -415,7 +424,7 @@ def test_the_cleaner_runs_during_a_snapshot(site: Site, max_retained_bytes: int)
     uploader, cleanings = site.uploader(max_retained_bytes=max_retained_bytes), [site.delete_all]
     with (
         hooked(lambda step: step.startswith("put snapshots") and cleanings and cleanings.pop()()),
-        contextlib.nullcontext() if max_retained_bytes else pytest.raises(kafkalite.CorruptRecordError, match="slower"),
+        contextlib.nullcontext() if max_retained_bytes else pytest.raises(CorruptRecordError, match="slower"),
     ):
         uploader.sync()
     site.append()
@@ -544,7 +553,7 @@ def test_a_restored_store_takes_over_the_url(
     assert len(site.names("generations")) == 1 + goes_back
     site.append()
     for _ in range(2):
-        with pytest.raises(kafkalite.BackupConflictError, match="another uploader"):
+        with pytest.raises(BackupConflictError, match="another uploader"):
             old.sync()
     new.assert_restores()
     assert new.restored(before) == expected
@@ -558,7 +567,7 @@ def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_cloc
         site.append()
         new.sync()
     assert int(site.names("log")[0].name) > 2
-    with pytest.raises(kafkalite.BackupConflictError, match="generations/"):
+    with pytest.raises(BackupConflictError, match="generations/"):
         old.sync()
     site.assert_restores()
 
@@ -567,9 +576,9 @@ def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_cloc
 def test_another_store_is_refused(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
     other, before = open_store(site.directory / "other.klite"), site.names("")
-    with pytest.raises(kafkalite.ConfigError, match="another store"):
+    with pytest.raises(ConfigError, match="another store"):
         Uploader(other, site.url).sync()
-    with pytest.raises(kafkalite.ConfigError, match="another store"), Uploader(other, site.url):
+    with pytest.raises(ConfigError, match="another store"), Uploader(other, site.url):
         pass
     assert site.names("") == before
     assert other.admin.stats().backup_lag_bytes is None
@@ -582,10 +591,10 @@ def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: Open
     engine, before = engine_of(deposed), site.names("")
     engine.set_replica(1, 0)
     uploader = Uploader(deposed, site.url)
-    with pytest.raises(kafkalite.NotLeaderError, match="cluster run"):
+    with pytest.raises(NotLeaderError, match="cluster run"):
         uploader.sync()
     engine.committer.leadership = None  # it believes that it leads
-    with pytest.raises(kafkalite.BackupConflictError, match="no longer leads"):
+    with pytest.raises(BackupConflictError, match="no longer leads"):
         uploader.sync()
     engine.follow()
     assert site.names("") == before
@@ -601,7 +610,7 @@ def test_a_leader_whose_url_was_taken_by_a_restored_store_says_so(site: Site, op
     engine_of(old).set_replica(1, 0)
     engine_of(old).committer.leadership = None  # it leads
     uploader = Uploader(old, site.url)
-    with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+    with pytest.raises(ConfigError, match="restored from it"):
         uploader.sync()
     assert "restored from it" in uploader.refusal
 
@@ -641,14 +650,14 @@ def test_closing_uploads_the_last_commits(site: Site) -> None:
     ["s3://id:hunter2@bucket/x", "az://c/x?sig=hunter2", "https://id:hunter2@host/x", "file://hunter2/x", "hunter2"],
 )
 def test_a_bad_url_is_not_quoted(url: str, tmp_path: Path) -> None:
-    with pytest.raises(kafkalite.ConfigError) as caught:
+    with pytest.raises(ConfigError) as caught:
         restore(url, tmp_path / "x.klite")
     assert "hunter2" not in str(caught.value)
 
 
 def test_bad_settings_are_refused(site: Site) -> None:
     for name, value in [("interval", 0), ("retention", 59), ("max_retained_bytes", -1), ("snapshot_interval", "1d")]:
-        with pytest.raises(kafkalite.ConfigError, match=name):
+        with pytest.raises(ConfigError, match=name):
             site.uploader(**{name: value})
 
 
@@ -672,7 +681,7 @@ def test_the_original_cannot_take_the_url_back_from_a_restored_store(site: Site)
         new.topic("orders").append(b"after the restore")
         Uploader(new, site.url).sync()
         site.append()
-        with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+        with pytest.raises(ConfigError, match="restored from it"):
             site.uploader().sync()
         assert site.restored() == contents(new)
 
@@ -686,7 +695,7 @@ def test_a_damaged_commit_is_not_uploaded(site: Site) -> None:
         site.store.topic("orders").append(value)
     files = site.store.path.glob("*.segment") if site.store.path.is_dir() else [site.store.path]
     [(file, at)] = [(one, at) for one in files if (at := one.read_bytes().find(b"to be damaged")) >= 0]
-    with damage.flip(file, at), pytest.raises(kafkalite.CorruptRecordError):
+    with damage.flip(file, at), pytest.raises(CorruptRecordError):
         uploader.sync()
     assert site.restored() == before
 
@@ -697,5 +706,5 @@ def test_a_damaged_commit_is_not_uploaded(site: Site) -> None:
 )
 def test_a_malformed_variable_is_named(site: Site, monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
     monkeypatch.setenv(name, value)
-    with pytest.raises(kafkalite.ConfigError, match=name):
+    with pytest.raises(ConfigError, match=name):
         Uploader(site.store, "s3://bucket/shop")

@@ -17,6 +17,14 @@ from kafkalite.api.store import engine_of
 from kafkalite.backup import Uploader, archive, restore, restoring
 from kafkalite.backup import bucket as bucket_module
 from kafkalite.backup.bucket import Bucket, name_of
+from kafkalite.errors import (
+    AuthenticationError,
+    BackupConflictError,
+    BackupError,
+    ConfigError,
+    CorruptRecordError,
+    StoreLocationError,
+)
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import segment
 from kafkalite.system import clock, health
@@ -72,7 +80,7 @@ def test_a_restore_is_right_or_refused_after_a_clock_was_wrong(
             upload(site)
     site.assert_restores()
     for time, expected in history:
-        with contextlib.suppress(kafkalite.ConfigError):
+        with contextlib.suppress(ConfigError):
             assert site.restored(time) == expected
     time, expected = history[5 if verdict == "ahead" else 1]
     with kafkalite.connect(restore(site.url, site.directory / "told", until=time, clock=verdict).path) as store:
@@ -83,7 +91,7 @@ def test_a_clock_that_is_still_ahead_is_noticed(site: Site, manual_clock: Manual
     with wrong_clock(DAY):
         upload(site)
     manual_clock.jump(1)
-    with pytest.raises(kafkalite.ConfigError, match="in the future"):
+    with pytest.raises(ConfigError, match="in the future"):
         site.restored(now())
 
 
@@ -109,7 +117,7 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
     upload(chosen)
     flip(site.names("log")[-1])  # the object before it has the token too
     for other in (site, drill, spare):
-        with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+        with pytest.raises(ConfigError, match="restored from it"):
             upload(other)
     upload(chosen)
     chosen.assert_restores()
@@ -123,14 +131,14 @@ def test_a_plain_copy_that_lacks_commits_is_refused(site: Site, open_store: Open
         rebuild(path)
     older = Site(open_store(path), site.directory)
     older.append(0 if history == "shorter" else 3, 50)
-    with pytest.raises(kafkalite.ConfigError, match=r"has commits that .* lacks"):
+    with pytest.raises(ConfigError, match=r"has commits that .* lacks"):
         older.uploader().sync()
     site.assert_restores()
 
 
 def test_a_plain_copy_with_all_commits_takes_the_url(site: Site, open_store: OpenStore) -> None:
     upload(moved := Site(open_store(site.store.backup(site.directory / "moved").path), site.directory))
-    with pytest.raises(kafkalite.ConfigError, match="lacks"):
+    with pytest.raises(ConfigError, match="lacks"):
         upload(site)
     moved.assert_restores()
 
@@ -159,7 +167,7 @@ def test_a_claim_does_not_serve_a_copy_from_another_url(
     chosen = copy_of(site, open_store, "chosen")
     assert (foreign.store.admin.stats().era == chosen.store.admin.stats().era) == is_shared
     for _ in range(2):
-        with pytest.raises(kafkalite.ConfigError, match="restored from it"):
+        with pytest.raises(ConfigError, match="restored from it"):
             upload(foreign)
         upload(chosen)
     chosen.assert_restores()
@@ -170,7 +178,7 @@ def test_junk_does_not_hide_whose_backup_it_is(site: Site, open_store: OpenStore
     upload(chosen := copy_of(site, open_store, "chosen"))
     (site.bucket / name_of(directory, 99)).write_bytes(b"junk")
     for other in (site, Site(open_store(site.directory / "other"), site.directory)):
-        with pytest.raises(kafkalite.ConfigError, match=r"restored from it|another store"):
+        with pytest.raises(ConfigError, match=r"restored from it|another store"):
             upload(other)
     upload(chosen)
     chosen.assert_restores()
@@ -179,14 +187,14 @@ def test_junk_does_not_hide_whose_backup_it_is(site: Site, open_store: OpenStore
 def test_a_restore_needs_no_right_to_write(site: Site, open_store: OpenStore, manual_clock: ManualClock) -> None:
     def refuse(step: str) -> None:
         if step.startswith("put"):
-            raise kafkalite.AuthenticationError("read-only")
+            raise AuthenticationError("read-only")
 
     earlier = now() + timedelta(seconds=1)
     manual_clock.jump(2)
     upload(site)
     with hooked(refuse):
         old, latest = copy_of(site, open_store, "old", earlier), copy_of(site, open_store, "latest")
-    with pytest.raises(kafkalite.ConfigError, match="credentials that may write"):
+    with pytest.raises(ConfigError, match="credentials that may write"):
         upload(old)
     upload(latest)
     latest.assert_restores()
@@ -202,7 +210,7 @@ def test_a_server_that_overwrites_is_refused_at_startup(
     monkeypatch.setattr("kafkalite.backup.uploader.START_SECONDS", 60)
     if is_replica:
         engine_of(site.store).set_replica(1, 0)
-    with pytest.raises(kafkalite.ConfigError, match="ignores conditional writes"):
+    with pytest.raises(ConfigError, match="ignores conditional writes"):
         site.uploader().start()
 
 
@@ -238,7 +246,7 @@ def _time_out(site: Site, number: int) -> list[Callable[[], object]]:
             raise TimeoutError
         return put(store, name, *given, **named)
 
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(kafkalite.BackupError):  # noqa: PT012  (a patch)
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(BackupError):  # noqa: PT012  (a patch)
         patch.setattr(obstore, "put", slow_put)
         upload(site)
     return calls[-1:]
@@ -250,7 +258,7 @@ def test_an_uploader_that_has_stopped_fails_the_health_check(site: Site) -> None
     site.append()
     uploader.sync()
     upload(site)
-    with health.watching(), pytest.raises(kafkalite.BackupConflictError), uploader:
+    with health.watching(), pytest.raises(BackupConflictError), uploader:
         until(lambda: "(backup)" in health.failure())
 
 
@@ -301,7 +309,7 @@ def test_a_malformed_object_is_reported_and_the_backup_continues(site: Site, mon
         forge(site, name, body)
         tracemalloc.start()
         try:
-            with pytest.raises(kafkalite.CorruptRecordError, match="--until"):
+            with pytest.raises(CorruptRecordError, match="--until"):
                 site.restored()
             assert tracemalloc.get_traced_memory()[1] < 16 << 20
         finally:
@@ -319,7 +327,7 @@ def test_foreign_objects_do_not_stop_an_uploader(site: Site, monkeypatch: pytest
     for name in ("7", "٣" * 16, f"{3:016d}"):
         (site.bucket / "log" / name).write_bytes(bytes(1 << 17))
     site.append()
-    with pytest.raises(kafkalite.CorruptRecordError, match="continues after it"):
+    with pytest.raises(CorruptRecordError, match="continues after it"):
         uploader.sync()
     uploader.sync()
     (site.bucket / name_of("log", 10**15)).touch()
@@ -343,7 +351,7 @@ def test_junk_with_the_highest_numbers_is_ignored_or_reported(site: Site, direct
     upload(site)
     site.assert_restores()
     (site.bucket / name_of(directory, bucket_module.MAX_NUMBER)).touch()
-    with pytest.raises(kafkalite.ConfigError, match="no number left"):
+    with pytest.raises(ConfigError, match="no number left"):
         upload(site)
 
 
@@ -354,7 +362,7 @@ def test_commits_are_not_added_across_an_unfinished_generation(site: Site) -> No
     last = archive.decode(bucket, name_of("log", 2), bucket.get(name_of("log", 2)), with_pieces=True)
     forge(site, last.name, msgpack.packb(last._replace(start=archive.NOWHERE, pieces=[])))
     archive.write(bucket, last._replace(name=name_of("log", 3)))
-    with pytest.raises(kafkalite.CorruptRecordError, match="snapshot that is missing"):
+    with pytest.raises(CorruptRecordError, match="snapshot that is missing"):
         site.restored()
 
 
@@ -364,6 +372,6 @@ def test_a_directory_may_be_a_link_but_contain_none(site: Site) -> None:
     Uploader(site.store, link.as_uri()).sync()
     (site.bucket / "log").rename(other := site.directory / "other")
     (site.bucket / "log").symlink_to(other)
-    with pytest.raises(kafkalite.StoreLocationError, match="link"):
+    with pytest.raises(StoreLocationError, match="link"):
         upload(site)
     assert len(list(other.iterdir())) == 2

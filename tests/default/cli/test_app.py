@@ -11,6 +11,7 @@ from click.testing import CliRunner, Result
 import kafkalite
 from kafkalite.cli import cli
 from kafkalite.cli.app import COMMANDS, CommandFailedError, RootCommand, examples, fail
+from kafkalite.errors import ClosedError, ConfigError, StoreNotFoundError
 from tests.kit.table import for_each
 
 
@@ -44,14 +45,14 @@ def raising(error: BaseException) -> Callable[[], object]:
     ("error", "line"),
     [
         (
-            kafkalite.StoreNotFoundError("no store at /nowhere; check the path"),
+            StoreNotFoundError("no store at /nowhere; check the path"),
             "no store at /nowhere; check the path",
         ),
         (kafkalite.KafkaliteError("two\n  lines"), "two lines"),
-        (kafkalite.ClosedError(), "ClosedError"),
+        (ClosedError(), "ClosedError"),
         (CommandFailedError("3 of 4 segments are damaged"), "3 of 4 segments are damaged"),
-        (kafkalite.ConfigError("[red] is no markup"), "[red] is no markup"),
-        (kafkalite.ConfigError("long " * 60 + "end"), "long " * 60 + "end"),
+        (ConfigError("[red] is no markup"), "[red] is no markup"),
+        (ConfigError("long " * 60 + "end"), "long " * 60 + "end"),
     ],
 )
 def test_operating_error_is_one_line_and_status_1(error: Exception, line: str) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.cli.options import get_topic, open_store
+from kafkalite.errors import StorePermissionError
 from tests.default.cli.conftest import Run
 
 
@@ -133,7 +134,7 @@ def test_store_without_topics_says_how_to_make_one(path: Path) -> None:
 
 
 def test_reading_verbs_open_the_store_to_read(orders: Path) -> None:
-    with open_store(str(orders)) as store, pytest.raises(kafkalite.StorePermissionError):
+    with open_store(str(orders)) as store, pytest.raises(StorePermissionError):
         store.topic("orders").append(b"x")
 
 

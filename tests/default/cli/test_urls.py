@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.mirror import Mirror
 from tests.default.cli.conftest import Run
 from tests.kit.table import check_each
@@ -31,7 +32,7 @@ def test_the_library_refuses_urls() -> None:
             store.backup(target)
 
     def check(call: Callable[[Any], object], target: Any) -> None:
-        with pytest.raises(kafkalite.ConfigError, match=r"kafka://|expanduser"):
+        with pytest.raises(ConfigError, match=r"kafka://|expanduser"):
             call(target)
 
     calls = [

@@ -18,6 +18,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
+from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
 from tests.default.contract.kit import TARGETS, case
 from tests.kit.apache_kafka import apache_kafka
 from tests.kit.awaiting import running_loop
@@ -70,7 +71,7 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
             for name in store.topics():
                 store.delete_topic(name)
             for group in store.admin.groups():
-                with contextlib.suppress(kafkalite.GroupNotEmptyError, kafkalite.GroupNotFoundError):
+                with contextlib.suppress(GroupNotEmptyError, GroupNotFoundError):
                     store.admin.delete_group(group.group_id)
 
 

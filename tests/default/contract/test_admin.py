@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import Acl, UnsupportedError
+from kafkalite import Acl
+from kafkalite.errors import AuthenticationError, ConfigError, UnsupportedError
 from tests.default.contract.kit import CLUSTERS, LOCAL, SERVERS, only, over
 from tests.kit.manual_clock import until
 
@@ -20,7 +21,7 @@ def log_in(url: str) -> kafkalite.Store:
     stores: list[kafkalite.Store] = []
 
     def is_accepted() -> bool:
-        with contextlib.suppress(kafkalite.AuthenticationError):
+        with contextlib.suppress(AuthenticationError):
             stores.append(kafkalite.connect(url, config=LOGIN))
         return bool(stores)
 
@@ -144,6 +145,6 @@ def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_pa
         with pytest.raises(UnsupportedError, match="works on the files of a store"):
             call()
     for function in (kafkalite.check, kafkalite.vacuum):
-        with pytest.raises(kafkalite.ConfigError, match="kafka://"):
+        with pytest.raises(ConfigError, match="kafka://"):
             function(store.location)
     assert not copy.exists()

@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
-    Acl,
+from kafkalite import Acl, GroupMetadata, TopicPartition
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     FencedMemberError,
-    GroupMetadata,
     GroupNotFoundError,
     InvalidGroupIdError,
     InvalidPartitionsError,
@@ -23,7 +22,6 @@ from kafkalite import (
     RecordTooLargeError,
     SerializationError,
     StorePermissionError,
-    TopicPartition,
     TopicSettingsError,
     UnknownPartitionError,
     UnknownTopicError,

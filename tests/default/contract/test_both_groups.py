@@ -9,7 +9,14 @@ from uuid import uuid4
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, DeserializationError, GroupNotEmptyError, Store, TopicPartition, UnknownTopicError
+from kafkalite import Store, TopicPartition
+from kafkalite.errors import (
+    ConfigError,
+    DeserializationError,
+    GroupNotEmptyError,
+    OffsetOutOfRangeError,
+    UnknownTopicError,
+)
 from kafkalite.formats.records.dead_letter import parse_headers
 from kafkalite.system import clock
 from tests.default.contract.kit import SERVERS, only
@@ -199,7 +206,7 @@ def test_only_an_empty_group_is_reset_or_deleted(store: Store, kind: Kind) -> No
             store.admin.alter_offsets(kind.name, {first: 0})
         with pytest.raises(GroupNotEmptyError):
             store.admin.delete_group(kind.name)
-    with pytest.raises(kafkalite.OffsetOutOfRangeError):
+    with pytest.raises(OffsetOutOfRangeError):
         store.admin.alter_offsets(kind.name, {first: 4})
     store.admin.alter_offsets(kind.name, {first: 1})
     assert store.admin.groups(kind.name)[0].lag == 2

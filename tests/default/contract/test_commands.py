@@ -10,6 +10,7 @@ from confluent_kafka import Producer
 
 import kafkalite
 from kafkalite.cli import cli
+from kafkalite.errors import GroupNotFoundError, UnknownTopicError, UnsupportedError
 from kafkalite.metrics import StoreCollector
 from kafkalite.registry import Registry
 from tests.default.contract.kit import blocking_only, over
@@ -59,7 +60,7 @@ def test_groups_are_moved_described_and_deleted(target: str, store: kafkalite.St
     assert name in run(target, "group list")
     run(target, f"group delete {name}")
     assert "there is no group" in run(target, f"group describe {name}", exit_code=1)
-    with pytest.raises(kafkalite.GroupNotFoundError):
+    with pytest.raises(GroupNotFoundError):
         store.admin.groups(name)
 
 
@@ -81,7 +82,7 @@ def test_info_top_sql_and_metrics_describe_the_store(target: str, store: kafkali
     for name in ("kafka_log_log_size", "kafkalite_journal_bytes"):
         assert name not in samples if is_apache_kafka(store) else samples[name] > 0
     assert (store.admin.stats().topics, store.admin.stats().partitions) == (1, 1)
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         store.admin.partition_stats("missing")
 
 
@@ -138,7 +139,7 @@ def test_markers_and_aborted_records_are_not_counted(target: str, store: kafkali
 
 def test_the_registry_starts_unless_it_is_apache_kafka(store: kafkalite.Store) -> None:
     if is_apache_kafka(store):
-        with pytest.raises(kafkalite.UnsupportedError, match="conditional appends"):
+        with pytest.raises(UnsupportedError, match="conditional appends"):
             Registry(store, port=0)
     else:
         Registry(store, port=0).close()

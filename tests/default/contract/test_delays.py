@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-import kafkalite
-from kafkalite import ConfigError, OffsetConflictError, Store, Topic, UnsupportedError
+from kafkalite import OffsetConflictError, Store, Topic
+from kafkalite.errors import ConfigError, UnknownTopicError, UnsupportedError
 from kafkalite.system import clock
 from tests.default.contract.kit import CLUSTERS, only, over
 from tests.kit.manual_clock import until
@@ -96,7 +96,7 @@ def test_a_recreated_topic_does_not_inherit_the_schedule(store: Store, jobs: Top
     jobs.append("a", deliver_at=LATER)
     store.delete_topic("jobs")
     assert store.topic("jobs").scheduled_count() == 0
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         jobs.scheduled_count()
 
 

@@ -6,7 +6,8 @@ from functools import partial
 import pytest
 
 import kafkalite
-from kafkalite import GroupMetadata, OffsetConflictError, TopicPartition, TopicSettingsError, UnsupportedError
+from kafkalite import GroupMetadata, OffsetConflictError, TopicPartition
+from kafkalite.errors import ConfigError, FencedMemberError, TopicSettingsError, UnsupportedError
 from tests.default.contract.kit import CLUSTERS, contents, only, over
 from tests.kit.awaiting import started
 from tests.kit.table import check_each
@@ -123,7 +124,7 @@ def test_offsets_of_an_unknown_member_abort_the_transaction(store: kafkalite.Sto
 
     with store.consumer_group("fenced", topic, enable_auto_commit=False) as group:
         assert len(list(group.records())) == 1
-        with pytest.raises(kafkalite.FencedMemberError):
+        with pytest.raises(FencedMemberError):
             commit()
     assert [record.value for record in topic.read()] == [b"a"]
 
@@ -185,7 +186,7 @@ def test_a_precondition_is_checked_without_records(store: kafkalite.Store) -> No
         transaction.send_many(account, [], partition=1, expected_end_offset=5)
         transaction.send(payouts, b"paid")
         for send in (account.append_many, partial(transaction.send_many, account)):
-            with pytest.raises(kafkalite.ConfigError, match="there are none"):
+            with pytest.raises(ConfigError, match="there are none"):
                 send([], keys=[], expected_key_offset=0)
     assert [record.value for record in payouts.read()] == [b"paid"]
 
@@ -195,5 +196,5 @@ def test_kafka_refuses_a_precondition_without_records(store: kafkalite.Store) ->
     topic = store.topic("t")
     with store.transaction() as transaction:
         for send in (topic.append_many, partial(transaction.send_many, topic)):
-            with pytest.raises(kafkalite.UnsupportedError):
+            with pytest.raises(UnsupportedError):
                 send([], expected_end_offset=0)

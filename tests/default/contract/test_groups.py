@@ -8,14 +8,14 @@ from itertools import islice
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import TopicPartition
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeserializationError,
     GroupNotEmptyError,
     GroupNotFoundError,
     OffsetOutOfRangeError,
-    TopicPartition,
     UnknownTopicError,
 )
 from tests.default.contract.kit import over

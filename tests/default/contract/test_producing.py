@@ -3,7 +3,7 @@
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     InvalidRecordError,

@@ -6,7 +6,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, DeserializationError, OffsetOutOfRangeError, Record
+from kafkalite import Record
+from kafkalite.errors import ConfigError, DeserializationError, OffsetOutOfRangeError
 from tests.default.contract.kit import blocking_only
 from tests.default.local.read.waiting import on_wait
 from tests.kit.awaiting import started

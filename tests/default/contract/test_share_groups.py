@@ -8,8 +8,15 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, DeserializationError, ShareRecord, Store, Topic, TopicPartition, aio
-from kafkalite.errors import InvalidGroupIdError, InvalidRecordStateError, UnknownTopicError, UnsupportedError
+from kafkalite import ShareRecord, Store, Topic, TopicPartition, aio
+from kafkalite.errors import (
+    ConfigError,
+    DeserializationError,
+    InvalidGroupIdError,
+    InvalidRecordStateError,
+    UnknownTopicError,
+    UnsupportedError,
+)
 from tests.conftest import OpenStore
 from tests.default.contract.kit import CLUSTERS, only, over
 from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
@@ -212,7 +219,7 @@ def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: st
         async with aio.connect(target) as store:
             jobs = await store.topic("jobs", value=int)
             async with store.share_group(name, jobs) as group:
-                with pytest.raises(kafkalite.ConfigError, match="timeout=-1"):
+                with pytest.raises(ConfigError, match="timeout=-1"):
                     await group.poll(timeout=-1)
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(group.poll(timeout=None), 0.05)

@@ -9,18 +9,16 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite import OffsetConflictError, Record, aio
+from kafkalite.errors import (
     ConfigError,
     DeserializationError,
-    OffsetConflictError,
-    Record,
     SerializationError,
     TopicSettingsError,
     TransactionStateError,
     UnknownPartitionError,
     UnknownTopicError,
     UnsupportedError,
-    aio,
 )
 from tests.default.contract.kit import CLUSTERS, blocking_only, only, over
 from tests.kit.manual_clock import ManualClock

@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import (
+from kafkalite.errors import (
+    ConfigError,
     InvalidPartitionsError,
     InvalidTopicError,
+    OffsetOutOfRangeError,
     TopicSettingsError,
     UnknownPartitionError,
     UnknownTopicError,
@@ -86,7 +88,7 @@ def test_removed_records_are_gone_for_everybody(store: kafkalite.Store) -> None:
     assert [record.value for record in orders.read()] == [b"2"]
     invalid: Any
     for invalid in (9, -1, -2, True, 3.0, "3", None):  # Kafka's protocol reads -1 as "all records"
-        with pytest.raises(kafkalite.OffsetOutOfRangeError):
+        with pytest.raises(OffsetOutOfRangeError):
             orders.delete_records({0: invalid})
     assert orders.beginning_offsets() == {0: 2}
 
@@ -129,5 +131,5 @@ def test_offsets_for_time_are_the_first_at_or_after_it(store: kafkalite.Store) -
     assert found == {10: {0: 0, 1: 0, 2: 0}, 20: {0: 1, 1: 1, 2: 0}, 31: {0: 3, 1: 1, 2: 0}}
     assert topic.offsets_for_time(timedelta(hours=1)) == found[31]
     for invalid in (datetime(2020, 1, 1), 10_000):  # noqa: DTZ001
-        with pytest.raises(kafkalite.ConfigError, match="aware datetime"):
+        with pytest.raises(ConfigError, match="aware datetime"):
             topic.offsets_for_time(invalid)  # type: ignore[arg-type]

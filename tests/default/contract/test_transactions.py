@@ -3,7 +3,7 @@
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, ProducerFencedError, TransactionStateError
+from kafkalite.errors import ConfigError, ProducerFencedError, TransactionStateError
 from tests.conftest import OpenStore
 from tests.default.contract.kit import over
 

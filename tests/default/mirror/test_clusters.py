@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.mirror import Mirror
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import rows
@@ -18,7 +19,7 @@ def test_a_served_store_is_a_source_and_a_target(open_store: OpenStore, tmp_path
             pass
     with kafkalite.serve(shop, port=0) as server:
         assert Mirror(f"kafka://{server.bootstrap}", copy.path).run(until="end") == (100, 0)
-        with pytest.raises(kafkalite.ConfigError, match="same store"):
+        with pytest.raises(ConfigError, match="same store"):
             Mirror(f"kafka://{server.bootstrap}", shop.path).run()
     with kafkalite.serve(third, port=0) as server:
         assert Mirror(copy.path, f"kafka://{server.bootstrap}").run(until="end") == (100, 0)

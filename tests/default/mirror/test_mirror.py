@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import control, native
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
@@ -176,9 +177,9 @@ def mirror_back(shop: kafkalite.Store, copy: kafkalite.Store) -> None:
 @pytest.mark.parametrize(
     ("change", "error", "message"),
     [
-        (lambda _, copy: copy.topic("orders").append(b"1"), kafkalite.TopicSettingsError, "no mirror copied there"),
+        (lambda _, copy: copy.topic("orders").append(b"1"), TopicSettingsError, "no mirror copied there"),
         (create_again, kafkalite.OffsetConflictError, "created again"),
-        (mirror_back, kafkalite.TopicSettingsError, "in a loop"),
+        (mirror_back, TopicSettingsError, "in a loop"),
     ],
 )
 def test_a_topic_that_cannot_be_continued_is_refused(
@@ -210,7 +211,7 @@ def test_a_topic_deleted_in_the_copy_is_copied_again(
 
 def test_a_store_is_not_mirrored_to_itself(shop: kafkalite.Store, tmp_path: Path) -> None:
     for target in (shop.path, shop.backup(tmp_path / "backup.klite").path):
-        with pytest.raises(kafkalite.ConfigError, match="same store"):
+        with pytest.raises(ConfigError, match="same store"):
             Mirror(shop.path, target).run()
 
 

@@ -12,6 +12,7 @@ import kafkalite
 from kafkalite import OffsetConflictError, Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
+from kafkalite.errors import TopicSettingsError
 from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
 from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
@@ -121,7 +122,7 @@ def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store
     run(shop, copy)
     copy.delete_topic("t")
     add(copy, range(5))
-    with pytest.raises(kafkalite.TopicSettingsError, match="no mirror copied there"):
+    with pytest.raises(TopicSettingsError, match="no mirror copied there"):
         run(shop, copy)
 
 

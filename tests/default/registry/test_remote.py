@@ -11,6 +11,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, Schema
 import kafkalite
 from kafkalite import Acl
 from kafkalite.cli import cli
+from kafkalite.errors import StorePermissionError
 from kafkalite.registry import Registry
 
 pytestmark = pytest.mark.real_time
@@ -72,9 +73,9 @@ def test_a_user_sees_only_the_topics_that_it_may_describe(store: kafkalite.Store
             lambda: remote.admin.partition_stats("missing"),
             remote.stats,
         ):
-            with pytest.raises(kafkalite.StorePermissionError):
+            with pytest.raises(StorePermissionError):
                 call()
-        with pytest.raises(kafkalite.StorePermissionError, match="DESCRIBE on CLUSTER"):
+        with pytest.raises(StorePermissionError, match="DESCRIBE on CLUSTER"):
             Registry(remote, port=0)
 
 

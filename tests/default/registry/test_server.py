@@ -24,6 +24,7 @@ from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSe
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.registry import Registry
 from kafkalite.server import http_server
 from tests.kit.manual_clock import until
@@ -421,13 +422,13 @@ def test_a_closed_registry_ends_its_connections(store: kafkalite.Store) -> None:
 
 
 def test_other_machines_need_users_and_tls(tmp_path: Path, store: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="lacks TLS"):
+    with pytest.raises(ConfigError, match="lacks TLS"):
         Registry(store, "0.0.0.0", 0)
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     store.admin.add_user("alice", "secret")
-    with pytest.raises(kafkalite.ConfigError, match="in plain text"):
+    with pytest.raises(ConfigError, match="in plain text"):
         Registry(store, "0.0.0.0", 0, insecure=True)
     with Registry(store, "0.0.0.0", 0, tls_cert=tmp_path / "server.pem") as registry:
         settings = {"url": registry.url, "ssl.ca.location": str(tmp_path / "ca.pem")}

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import QueryError
 
 pytest.importorskip("duckdb")
 pytest.importorskip("fastavro")
@@ -149,7 +150,7 @@ def test_a_nested_decimal_is_not_ordered_as_text(store: kafkalite.Store, client:
     for price in ("9.99", "10.50"):
         store.topic("orders").append(registered(client, "orders-value", schema, {"item": {"price": Decimal(price)}}))
     for expression in ("item->>'price'", "item.price", "item->'price'"):
-        with pytest.raises(kafkalite.QueryError, match="decimals in it are text"):
+        with pytest.raises(QueryError, match="decimals in it are text"):
             store.sql(f"SELECT max({expression}) FROM orders")
     assert list(store.sql("SELECT max((item->>'price')::DECIMAL(9,2)) FROM orders")) == [(Decimal("10.50"),)]
 
@@ -166,7 +167,7 @@ def test_a_json_schema_gives_the_types(store: kafkalite.Store, client: SchemaReg
 def test_an_unknown_schema_is_an_error_that_names_the_record(store: kafkalite.Store) -> None:
     store.topic("orders").append_many([b'{"n": 1}', header(99) + b"tea"], keys=[b"a", b"b"])
     for query in ("SELECT sum(n) FROM orders", "SELECT n FROM orders WHERE n = 1", "SELECT other FROM orders"):
-        with pytest.raises(kafkalite.QueryError, match=r"'orders', partition 0, offset 1: .* schema 99"):
+        with pytest.raises(QueryError, match=r"'orders', partition 0, offset 1: .* schema 99"):
             list(store.sql(query))
     for condition in ("_error IS NULL", "_key = 'a'"):
         assert list(store.sql(f"SELECT sum(n) FROM orders WHERE {condition}")) == [(1,)]

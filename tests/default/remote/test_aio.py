@@ -6,7 +6,8 @@ import threading
 import pytest
 
 import kafkalite
-from kafkalite import ClosedError, DeserializationError, TopicPartition, UnsupportedError, aio
+from kafkalite import TopicPartition, aio
+from kafkalite.errors import ClosedError, DeserializationError, UnsupportedError
 from tests.default.aio.kit import in_loop, soon, values
 from tests.default.local.read.waiting import on_wait
 

@@ -6,6 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backend import Commit
+from kafkalite.errors import RecordTooLargeError
 from kafkalite.remote import extensions
 from tests.default.remote.test_extensions import TIMEOUT, append, connected, writer_of
 
@@ -43,7 +44,7 @@ def test_commits_keep_their_order_when_the_limit_was_lowered(served: kafkalite.S
         commits = [Commit([append(topic, *values)]) for values in (VALUES, [b"small"], [bytes(2000)], [b"last"])]
         writer_of(connection).commit_all(commits, TIMEOUT)
     assert [list(one.offsets) for one in commits] == [[0], [200], [], [201]]
-    assert isinstance(commits[2].error, kafkalite.RecordTooLargeError)
+    assert isinstance(commits[2].error, RecordTooLargeError)
     assert [one.value for one in local.read()] == [*VALUES, b"small", b"last"]
 
 

@@ -16,6 +16,20 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
 from kafkalite.common.operation import Append, Expectation
 from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import (
+    AuthenticationError,
+    FencedMemberError,
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    InvalidRecordError,
+    ProducerFencedError,
+    RecordTooLargeError,
+    StaleMemberEpochError,
+    StorePermissionError,
+    TopicSettingsError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -118,7 +132,7 @@ def test_a_receipt_comes_before_fencing_and_settings(
     writer.claim(TIMEOUT)
     proxy.cuts.append(Cut("response", then=take_over))
     writer.commit_transaction(Commit([append(topic, b"first")]), TIMEOUT)
-    with pytest.raises(kafkalite.ProducerFencedError):
+    with pytest.raises(ProducerFencedError):
         writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
     assert values(store) == [b"first"]
 
@@ -137,13 +151,13 @@ def test_offsets_alone_are_committed_once_and_only_by_their_owner(
             one.member_offsets = MemberOffsets(member, offsets)
             writer.commit_transaction(one, TIMEOUT)
 
-        with pytest.raises(kafkalite.FencedMemberError, match="other-0"):
+        with pytest.raises(FencedMemberError, match="other-0"):
             commit({0: 2, 1: 0})
-        with pytest.raises(kafkalite.StaleMemberEpochError):
+        with pytest.raises(StaleMemberEpochError):
             writer.check_offsets(GroupOffsets(GroupMetadata("g", group.member_id, 99), {T0: 2}, {}, {"t": topic}))
         proxy.cuts.append(Cut("response", then=group.close))
         commit({0: 1})
-    with pytest.raises(kafkalite.FencedMemberError, match="no longer a member"):
+    with pytest.raises(FencedMemberError, match="no longer a member"):
         commit({0: 2})
     writer.check_offsets(GroupOffsets(GroupMetadata("g"), {T0: 2}, {}, {"t": topic}))
     assert store.admin.groups("g")[0].partitions[0].committed == 1
@@ -191,7 +205,7 @@ def test_a_retry_that_cannot_be_verified_is_not_reported_as_a_failure(
     proxy.cuts.append(Cut("response", then=lambda: store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))))
     with pytest.raises(kafkalite.OutcomeUnknownError):
         writer.commit_transaction(Commit([append(topic, b"stored")]), TIMEOUT)
-    with pytest.raises(kafkalite.StorePermissionError):
+    with pytest.raises(StorePermissionError):
         writer.commit_transaction(Commit([append(topic, b"refused")]), TIMEOUT)
     assert values(store) == [b"stored"]
 
@@ -213,7 +227,7 @@ def test_keys_routed_with_a_stale_count_never_land_in_the_wrong_partition(
 ) -> None:
     keys = [b"%d" % number for number in range(8)]
     store.topic("t").alter(partitions=2)
-    with pytest.raises(kafkalite.UnknownPartitionError):
+    with pytest.raises(UnknownPartitionError):
         writer.commit_transaction(Commit([append(topic, b"0", key=key) for key in keys]), TIMEOUT)
     writer.commit_transaction(Commit([append(topic, b"1", key=key) for key in keys]), TIMEOUT)
     for key in keys:
@@ -251,7 +265,7 @@ def test_an_invalid_batch_is_refused(
 ) -> None:
     commits = [Commit([append(topic, b"a"), Append(topic.log_id(0), batch, topic)]), Commit([append(topic, b"b")])]
     writer.commit_all(commits, TIMEOUT)
-    assert isinstance(commits[0].error, kafkalite.InvalidRecordError)
+    assert isinstance(commits[0].error, InvalidRecordError)
     assert values(store) == [b"b"]
 
 
@@ -259,18 +273,18 @@ def test_batches_are_checked_against_the_topic(store: kafkalite.Store, writer: C
     store.topic("t").alter(cleanup_policy="compact", max_message_bytes=10)
     log_id = topic.log_id(0)
     for error, appends in [
-        (kafkalite.RecordTooLargeError, [append(topic, bytes(10))]),
-        (kafkalite.InvalidRecordError, [Append(log_id, native.encode([b""], base_timestamp=0), topic)]),
+        (RecordTooLargeError, [append(topic, bytes(10))]),
+        (InvalidRecordError, [Append(log_id, native.encode([b""], base_timestamp=0), topic)]),
     ]:
         with pytest.raises(error):
             writer.commit_transaction(Commit(appends), TIMEOUT)
     writer.commit_transaction(Commit([append(topic, *[bytes(9)] * 20)]), TIMEOUT)
     topic.update({"logs": [[0, 1]], "settings": {}})  # the catalog's log
-    with pytest.raises(kafkalite.UnknownPartitionError):
+    with pytest.raises(UnknownPartitionError):
         writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
     store.delete_topic("t")
     store.topic("t")
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
 
 
@@ -285,7 +299,7 @@ def test_lookup_returns_what_the_store_does(store: kafkalite.Store, connection: 
         offsets = [record.offset + 1 for record in local.read(key=key)]
         assert extensions.key_end_offset(connection, topic, KeyPartitions(3)[key], key) == max(offsets, default=None)
     local.alter(key_index=False)
-    with pytest.raises(kafkalite.TopicSettingsError):
+    with pytest.raises(TopicSettingsError):
         extensions.get(connection, source, b"a", lambda _: 0)
 
 
@@ -301,12 +315,12 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Co
         queue.poll(timeout=TIMEOUT)
         group.poll(timeout=TIMEOUT)
         assert extensions.groups(connection, ()) == store.admin.groups()
-        with pytest.raises(kafkalite.GroupNotEmptyError):
+        with pytest.raises(GroupNotEmptyError):
             extensions.delete_group(connection, "queue")
     extensions.alter_offsets(connection, "queue", {T0: 0})
     assert store.admin.groups("queue")[0].lag == 1
     extensions.delete_group(connection, "queue")
-    with pytest.raises(kafkalite.GroupNotFoundError):
+    with pytest.raises(GroupNotFoundError):
         extensions.groups(connection, ["queue"])
     extensions.alter_store(connection, {"flush_interval_ms": 7, "max_commit_bytes": 2_000_000})
     assert writer_of(connection).max_commit_bytes() == 2_000_000
@@ -340,7 +354,7 @@ def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Co
         (extensions.stats, ()),
     ]
     for function, arguments in calls:
-        with pytest.raises(kafkalite.StorePermissionError):
+        with pytest.raises(StorePermissionError):
             function(connection, *arguments)
     store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
     extensions.clear_acls(connection)
@@ -359,7 +373,7 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
             with connected(server.bootstrap, **trusting, sasl_mechanism=mechanism) as connection:
                 assert extensions.stats(connection).topics == 1
         for wrong in (login, trusting | {"sasl_password": "wrong"}):
-            with connected(server.bootstrap, **wrong) as connection, pytest.raises(kafkalite.AuthenticationError):
+            with connected(server.bootstrap, **wrong) as connection, pytest.raises(AuthenticationError):
                 connection.versions()
 
 

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
 from kafkalite.remote.member import KafkaMember
 
 
@@ -44,9 +45,7 @@ def test_a_member_leaves_although_the_group_refuses_its_last_commit(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with cluster.consumer_group("g", cluster.topic("t")):
-        monkeypatch.setattr(
-            KafkaMember, "_commit", Mock(side_effect=kafkalite.FencedMemberError("the group is changing"))
-        )
+        monkeypatch.setattr(KafkaMember, "_commit", Mock(side_effect=FencedMemberError("the group is changing")))
     assert "delivered again" in caplog.text
 
 
@@ -65,7 +64,7 @@ def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
                 group.commit()
 
         block = cluster.transaction(group) if in_transaction else contextlib.nullcontext()
-        with pytest.raises(kafkalite.FencedMemberError, match="created again"), block:
+        with pytest.raises(FencedMemberError, match="created again"), block:
             read_and_replace()
     with served.consumer_group("g", "t") as group:
         assert [record.value for record in group.records(until="end")] == [b"a", b"b"]
@@ -75,9 +74,9 @@ def test_what_the_client_library_would_change_is_refused(plain: kafkalite.Store)
     topic = plain.topic("t")
     with plain.producer() as producer:
         for send in (topic.append, partial(producer.send, topic)):
-            with pytest.raises(kafkalite.ConfigError, match="timestamp_ms=0"):
+            with pytest.raises(ConfigError, match="timestamp_ms=0"):
                 send(b"x", timestamp_ms=0)
-            with pytest.raises(kafkalite.ConfigError, match="NUL"):
+            with pytest.raises(ConfigError, match="NUL"):
                 send(b"x", headers={"a\0b": b""})
     assert topic.end_offsets() == {0: 0}
 
@@ -148,7 +147,7 @@ def test_a_poll_times_out_while_the_server_is_down(served: kafkalite.Store, kind
 
 def test_a_share_groups_id_is_refused(cluster: kafkalite.Store) -> None:
     topic = cluster.topic("t")
-    with cluster.share_group("g", topic), pytest.raises(kafkalite.ConfigError):  # noqa: SIM117
+    with cluster.share_group("g", topic), pytest.raises(ConfigError):  # noqa: SIM117
         with cluster.consumer_group("g", topic) as group:
             group.poll(timeout=60)
 
@@ -165,5 +164,5 @@ def test_an_interrupt_inside_the_admin_client_stays_an_interrupt(
 
 
 def test_a_key_that_no_request_can_hold_is_refused(cluster: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.RecordTooLargeError):
+    with pytest.raises(RecordTooLargeError):
         cluster.topic("t", key_index=True).get(bytes(17 * 2**20))

@@ -3,7 +3,7 @@
 import pytest
 
 import kafkalite
-from kafkalite import DeliveryError, RecordTooLargeError
+from kafkalite.errors import DeliveryError, RecordTooLargeError
 from tests.kit.races import paused_after_settling
 
 

@@ -15,12 +15,15 @@ import trustme
 from confluent_kafka import KafkaError, KafkaException
 
 import kafkalite
-from kafkalite import (
+from kafkalite import KafkaTimeoutError
+from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
     ConfigError,
-    KafkaTimeoutError,
+    GroupNotFoundError,
     StorePermissionError,
+    StoreSettingsError,
+    UnknownTopicError,
     UnsupportedError,
 )
 from kafkalite.remote.cluster import KafkaCluster
@@ -63,7 +66,7 @@ def test_an_invalid_offset_from_the_library_is_never_a_bound(plain: kafkalite.St
 
 def test_settings_of_a_store_are_compared_on_a_server(server: kafkalite.Server) -> None:
     kafkalite.connect(f"kafka://{server.bootstrap}", durability="commit").close()
-    with pytest.raises(kafkalite.StoreSettingsError, match="durability='none'"):
+    with pytest.raises(StoreSettingsError, match="durability='none'"):
         kafkalite.connect(f"kafka://{server.bootstrap}", durability="none")
 
 
@@ -113,7 +116,7 @@ def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, c
     topic.append(b"old")
     served.delete_topic("t")
     served.topic("t").append(b"new")
-    with pytest.raises(kafkalite.UnknownTopicError, match="created again"):
+    with pytest.raises(UnknownTopicError, match="created again"):
         topic.end_offsets()
     assert [one.value for one in cluster.topic("t").read()] == [b"new"]
 
@@ -153,5 +156,5 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
     monkeypatch.setattr(KafkaCluster, "outcome", lose_the_first)
     plain.admin.delete_group("g")
     assert (lost, served.admin.groups()) == ([], [])
-    with pytest.raises(kafkalite.GroupNotFoundError):
+    with pytest.raises(GroupNotFoundError):
         plain.admin.delete_group("never-existed")

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, StoreLocationError
 from kafkalite.replication import copying
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess
@@ -23,7 +23,7 @@ KEY = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n"
 
 @for_each(["https://root:hunter2@host:2379", "root:hunter2@host", "http://root:hunter2/@host", "http://h/?t=hunter2"])
 def test_a_password_in_an_etcd_url_is_refused_and_not_quoted(url: str) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="ETCDCTL_USER") as caught:
+    with pytest.raises(ConfigError, match="ETCDCTL_USER") as caught:
         existing_etcd([url])
     assert "hunter2" not in str(caught.value)
 
@@ -31,7 +31,7 @@ def test_a_password_in_an_etcd_url_is_refused_and_not_quoted(url: str) -> None:
 def test_a_key_instead_of_its_path_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_CERT", KEY)
     for use in (lambda: Secret(KEY), lambda: existing_etcd(["https://host"])):
-        with pytest.raises(kafkalite.ConfigError, match="path") as caught:
+        with pytest.raises(ConfigError, match="path") as caught:
             use()
         assert "hunter2" not in str(caught.value)
 
@@ -50,7 +50,7 @@ def test_etcd_is_not_started_on_a_link(tmp_path: Path, monkeypatch: pytest.Monke
     link.parent.mkdir(parents=True, exist_ok=True)
     link.symlink_to(tmp_path)
     members = parse_peers(f"a=127.0.0.1:{free_ports()}")
-    with pytest.raises(kafkalite.StoreLocationError, match="link"):
+    with pytest.raises(StoreLocationError, match="link"):
         EtcdProcess(tmp_path / "store-etcd", "a", members, bool)
 
 

@@ -18,6 +18,7 @@ from scramp import ScramClient
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError
 from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
@@ -314,12 +315,12 @@ def certificate(tmp_path: Path) -> Path:
 
 def test_other_machines_need_tls_and_users(store: kafkalite.Store, certificate: Path) -> None:
     everywhere = "0.0.0.0"
-    with pytest.raises(kafkalite.ConfigError, match=r"lacks TLS .* and a user .*127\.0\.0\.1.*insecure"):
+    with pytest.raises(ConfigError, match=r"lacks TLS .* and a user .*127\.0\.0\.1.*insecure"):
         kafkalite.serve(store, everywhere, 0)
-    with pytest.raises(kafkalite.ConfigError, match=r"lacks a user"):
+    with pytest.raises(ConfigError, match=r"lacks a user"):
         kafkalite.serve(store, everywhere, 0, tls_cert=certificate)
     store.admin.add_user("alice", PASSWORD)
-    with pytest.raises(kafkalite.ConfigError, match=r"lacks TLS \(tls_cert, tls_key\): add"):
+    with pytest.raises(ConfigError, match=r"lacks TLS \(tls_cert, tls_key\): add"):
         kafkalite.serve(store, everywhere, 0)
     with kafkalite.serve(store, everywhere, 0, insecure=True) as server:
         store.admin.delete_user("alice")  # before anybody has connected
@@ -327,7 +328,7 @@ def test_other_machines_need_tls_and_users(store: kafkalite.Store, certificate: 
     store.admin.add_user("alice", PASSWORD)
     with kafkalite.serve(store, everywhere, 0, tls_cert=certificate) as server:
         assert server.bootstrap.startswith("127.0.0.1:")
-    with pytest.raises(kafkalite.ConfigError, match="tls_cert="):
+    with pytest.raises(ConfigError, match="tls_cert="):
         kafkalite.serve(store, tls_key=certificate)
 
 

@@ -8,6 +8,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.common.acls import CLUSTER
+from kafkalite.errors import ConfigError
 from kafkalite.server import authorizer
 from kafkalite.server.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules
 from kafkalite.storage.quotas import alter_quotas
@@ -115,7 +116,7 @@ def test_a_host_has_many_spellings() -> None:
 
 
 def test_a_super_user_without_its_type_is_refused(store: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.ConfigError, match=r"super_users='User:root;alice' .* 'User:alice'"):
+    with pytest.raises(ConfigError, match=r"super_users='User:root;alice' .* 'User:alice'"):
         kafkalite.serve(store, port=0, super_users="User:root;alice")
 
 

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import StoreBusyError, TopicPartition
+from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.errors import StoreBusyError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.local.groups import admin

@@ -8,8 +8,9 @@ import pytest
 from confluent_kafka import ShareConsumer
 
 import kafkalite
-from kafkalite import ConfigError, ControlledServer
+from kafkalite import ControlledServer
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, GroupNotFoundError
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.formats.schemas.error_codes import ErrorCode
@@ -148,5 +149,5 @@ def test_bad_arguments_are_refused(server: ControlledServer) -> None:
     ]:
         with pytest.raises(ConfigError, match=text):
             call_it()
-    with pytest.raises(kafkalite.GroupNotFoundError):
+    with pytest.raises(GroupNotFoundError):
         server.rebalance("nobody")

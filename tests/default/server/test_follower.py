@@ -139,4 +139,4 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
 @pytest.mark.parametrize("api", [COMMIT, LOOKUP, STATS, ADMIN], ids=lambda api: api.request.__name__)
 def test_a_follower_refuses_the_extension_apis(follower: WireClient, api: Api) -> None:
     failure = follower.call(api, request_of(api.request, 0, NO_UUID)).failure
-    assert (failure.error_code, failure.error_class) == (kafkalite.NotLeaderError.code, "NotLeaderError")
+    assert (failure.error_code, failure.error_class) == (NotLeaderError.code, "NotLeaderError")

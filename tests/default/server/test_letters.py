@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError, RecordTooLargeError
 from kafkalite.formats.records.dead_letter import MAX_ADDED_BYTES, letter_headers
 from kafkalite.system import clock
 from tests.conftest import OpenStore
@@ -36,11 +37,11 @@ def test_a_forged_letter_is_refused(open_store: OpenStore) -> None:
             ((), {"headers": None}),
         ]
         for place, record in forgeries:
-            with pytest.raises(kafkalite.RecordTooLargeError):
+            with pytest.raises(RecordTooLargeError):
                 send(*place, **record)
         send(timestamps_ms=[5])
         served.topic("jobs").delete_records({0: 1})
-        with pytest.raises(kafkalite.RecordTooLargeError):
+        with pytest.raises(RecordTooLargeError):
             send(values=[bytes(MAX_ADDED_BYTES + 10)])
     assert [(letter.value, letter.timestamp_ms > 5) for letter in dead.read()] == [(value, True)]
 
@@ -67,7 +68,7 @@ def test_a_worker_with_minimal_rights_knows_the_current_retention(
     rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]
     served.admin.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *one) for one in rights))
     with kafkalite.serve(served, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:
-        with pytest.raises(kafkalite.ConfigError, match="is compacted"):
+        with pytest.raises(ConfigError, match="is compacted"):
             store.share_group("g", "jobs", dead_letter="dead")
         dead.alter(cleanup_policy="delete")
         with store.share_group("g", "jobs", dead_letter="dead") as group:

@@ -8,6 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.metrics import StoreCollector
 from kafkalite.server.metrics_server import serve_metrics
 
@@ -30,5 +31,5 @@ def test_names_of_topics_need_a_login_and_the_right_to_describe_the_cluster(stor
         assert scrape(b"alice:secret") == (403, False)
         store.admin.add_acls(kafkalite.Acl("User:alice", "DESCRIBE", "CLUSTER", "kafka-cluster"))
         assert scrape(b"alice:secret") == (200, True)
-    with pytest.raises(kafkalite.ConfigError, match="in plain text"):
+    with pytest.raises(ConfigError, match="in plain text"):
         serve_metrics(store, registry, ("0.0.0.0", 0))

@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite.config import resolved
+from kafkalite.errors import StoreFailedError
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.log import log
 from kafkalite.metrics import StoreCollector
@@ -103,7 +104,7 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
     topic, disk = store.topic("t"), BadDisk(monkeypatch)
     with serve(store, probe), monitored(probe.state) as port:
         disk.broken = True
-        with pytest.raises(kafkalite.StoreFailedError):
+        with pytest.raises(StoreFailedError):
             topic.append(b"a")
         assert get(port, "/healthz") == (503, "the store could not be flushed: check the disk and the kernel log")
         disk.broken = False

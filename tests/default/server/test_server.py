@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import UnsupportedError
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, UnsupportedError
 from kafkalite.formats.schemas.apis.fetch import FETCH
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.formats.schemas.apis.produce import PRODUCE
@@ -58,7 +58,7 @@ def test_closing_the_store_closes_its_server(tmp_path: Path) -> None:
 
 
 def test_it_listens_on_this_machine_unless_told_otherwise(tmp_path: Path) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="insecure"):
+    with pytest.raises(ConfigError, match="insecure"):
         kafkalite.serve(tmp_path / "shop.klite", "0.0.0.0", 0)
     with kafkalite.serve(
         tmp_path / "shop.klite", "0.0.0.0", 0, insecure=True, advertised_listeners="PLAINTEXT://example.com:9093"
@@ -67,7 +67,7 @@ def test_it_listens_on_this_machine_unless_told_otherwise(tmp_path: Path) -> Non
         with WireClient("127.0.0.1", server.port) as client:
             (broker,) = client.call(METADATA, MetadataRequest(topics=None)).brokers
             assert (broker.host, broker.port) == ("example.com", 9093)
-    with pytest.raises(kafkalite.ConfigError, match="host:port"):
+    with pytest.raises(ConfigError, match="host:port"):
         kafkalite.serve(tmp_path / "shop.klite", port=0, advertised_listeners="example.com")
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trustme
 
-import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.server.tls import server_context
 
 CA = trustme.CA()
@@ -41,16 +41,16 @@ def test_certificate_and_key_may_share_a_file(issue: Callable[..., Path]) -> Non
 def test_a_certificate_that_clients_refuse_is_refused(
     issue: Callable[..., Path], dates: dict[str, datetime], reason: str
 ) -> None:
-    with pytest.raises(kafkalite.ConfigError, match=rf"old\.pem': certificate .*{reason}"):
+    with pytest.raises(ConfigError, match=rf"old\.pem': certificate .*{reason}"):
         server_context(issue("old.pem", **dates))
 
 
 def test_files_that_do_not_fit_are_named(issue: Callable[..., Path], tmp_path: Path) -> None:
     mine, other = issue("mine.pem"), issue("other.pem")
-    with pytest.raises(kafkalite.ConfigError, match=r"other\.pem' does not belong to the certificate in .*mine\.pem"):
+    with pytest.raises(ConfigError, match=r"other\.pem' does not belong to the certificate in .*mine\.pem"):
         server_context(mine, other)
     (tmp_path / "text.pem").write_text("no certificate")
-    with pytest.raises(kafkalite.ConfigError, match=r"text\.pem' cannot be used: they are not in PEM"):
+    with pytest.raises(ConfigError, match=r"text\.pem' cannot be used: they are not in PEM"):
         server_context(tmp_path / "text.pem")
     with pytest.raises(FileNotFoundError, match=r"none\.pem"):
         server_context(mine, tmp_path / "none.pem")

@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
+from kafkalite.errors import ClosedError, QueryError
 from kafkalite.system import background
 from tests.default.aio.kit import in_loop, sockets, soon
 
@@ -30,7 +31,7 @@ async def test_a_result_is_rows_or_a_table(path: Path) -> None:
         assert (found.columns, found.is_endless) == (("n",), False)
         assert (await found.arrow()).num_rows == 1400
         assert [row["n"] async for row in found] == list(range(100, 1500))
-        with pytest.raises(kafkalite.QueryError, match="ordrs"):
+        with pytest.raises(QueryError, match="ordrs"):
             await store.sql("SELECT n FROM ordrs")
 
 
@@ -58,5 +59,5 @@ async def test_closing_the_store_ends_a_query_that_waits(path: Path) -> None:
         assert await anext(found) == (1,)
         waiting = asyncio.create_task(anext(found))
         await soon(lambda: bool(sockets(store)))
-    with pytest.raises(kafkalite.ClosedError):
+    with pytest.raises(ClosedError):
         await waiting

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from tests.default.local.read.waiting import on_wait
 
 pytest.importorskip("duckdb")
@@ -181,7 +182,7 @@ def test_the_rows_before_a_failing_record_come_first(store: kafkalite.Store) -> 
     store.topic("orders", value=kafkalite.JSON).append_many([{"n": n} for n in ("1", "2", "x", "4")])
     found = store.sql("SELECT n::INT FROM orders EMIT CHANGES")
     assert take(found, 2) == [(1,), (2,)]
-    with pytest.raises(kafkalite.QueryError, match="topic 'orders', partition 0, offset 2: Conversion Error"):
+    with pytest.raises(QueryError, match="topic 'orders', partition 0, offset 2: Conversion Error"):
         next(found)
 
 
@@ -255,7 +256,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
 def test_what_is_not_supported_is_named(store: kafkalite.Store, text: str, part: str) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 1})
     store.topic("stock", value=kafkalite.JSON, cleanup_policy="compact").append({"n": 1}, key=b"a")
-    with pytest.raises(kafkalite.UnsupportedError) as found:
+    with pytest.raises(UnsupportedError) as found:
         store.sql(f"{text} EMIT CHANGES")
     assert part in str(found.value)
 
@@ -263,17 +264,17 @@ def test_what_is_not_supported_is_named(store: kafkalite.Store, text: str, part:
 def test_what_is_wrong_is_said_at_once(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 1})
     for text, error in [
-        ("SELECT n FRM orders", kafkalite.QueryError),
-        ("SELECT m FROM orders", kafkalite.QueryError),
-        ("SELECT n, count(*) FROM orders", kafkalite.QueryError),
-        ("SELECT n FROM orders WHERE n = ?", kafkalite.QueryError),
-        ("SELECT n FROM ordrs", kafkalite.UnknownTopicError),
-        ("", kafkalite.QueryError),
-        ("SELECT '\ud800'", kafkalite.QueryError),
+        ("SELECT n FRM orders", QueryError),
+        ("SELECT m FROM orders", QueryError),
+        ("SELECT n, count(*) FROM orders", QueryError),
+        ("SELECT n FROM orders WHERE n = ?", QueryError),
+        ("SELECT n FROM ordrs", UnknownTopicError),
+        ("", QueryError),
+        ("SELECT '\ud800'", QueryError),
     ]:
         with pytest.raises(error):
             store.sql(f"{text} EMIT CHANGES")
-    with pytest.raises(kafkalite.UnsupportedError, match="iterate"):
+    with pytest.raises(UnsupportedError, match="iterate"):
         store.sql("SELECT n FROM orders EMIT CHANGES").arrow()
 
 

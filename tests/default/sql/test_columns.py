@@ -12,6 +12,7 @@ from typing import Any, Literal
 import pytest
 
 import kafkalite
+from kafkalite.errors import QueryError
 
 pytest.importorskip("duckdb")
 
@@ -177,7 +178,7 @@ def test_mixed_values_are_the_text_that_duckdb_extracts(store: kafkalite.Store) 
 )
 def test_a_mixed_column_is_not_treated_as_numbers(store: kafkalite.Store, query: str) -> None:
     hide(store, {"n": 1, "x": 9}, {"x": "n/a"})
-    with pytest.raises(kafkalite.QueryError, match=r"""'t' .* partition 0, offset 6 has "n/a".*TRY_CAST"""):
+    with pytest.raises(QueryError, match=r"""'t' .* partition 0, offset 6 has "n/a".*TRY_CAST"""):
         list(store.sql(query, [9] * query.count("?")))
 
 
@@ -185,7 +186,7 @@ def test_a_cast_makes_a_mixed_column_usable(store: kafkalite.Store) -> None:
     hide(store, {"x": 9}, {"x": "n/a"}, {"x": 10})
     assert list(store.sql("SELECT TRY_CAST(x AS INT) AS x FROM t ORDER BY x DESC LIMIT 1")) == [(10,)]
     for query in ("SELECT sum(x) FROM t", "SELECT x::INT FROM t"):
-        with pytest.raises(kafkalite.QueryError, match='offset 6 has "n/a"'):
+        with pytest.raises(QueryError, match='offset 6 has "n/a"'):
             list(store.sql(query))
 
 
@@ -199,7 +200,7 @@ def test_replaced_records_of_a_compacted_topic_do_not_count(store: kafkalite.Sto
 @pytest.mark.parametrize(("name", "field"), [("t", "T"), ("_key", "_key")])
 def test_an_ambiguous_name_is_an_error(store: kafkalite.Store, name: str, field: str) -> None:
     hide(store, {"t": 1}, {field: 2})
-    with pytest.raises(kafkalite.QueryError, match=f"ambiguous.*_value->>'{field}'"):
+    with pytest.raises(QueryError, match=f"ambiguous.*_value->>'{field}'"):
         list(store.sql(f"SELECT {name}, t FROM t AS s"))
     assert 2 in next(store.sql("SELECT * FROM t WHERE _offset = 6"))[:2]
 
@@ -218,7 +219,7 @@ def test_too_many_fields_must_be_named(store: kafkalite.Store, monkeypatch: pyte
     hide(store, {"a": 1, "b": 2}, {"c": 3})
     result = store.sql("SELECT sum(c) FROM t")
     assert (list(result), result.warnings) == ([(3,)], [])
-    with pytest.raises(kafkalite.QueryError, match="such as 'c'"):
+    with pytest.raises(QueryError, match="such as 'c'"):
         list(store.sql("SELECT * FROM t"))
 
 
@@ -293,7 +294,7 @@ def test_type_names_are_those_of_duckdb() -> None:
     ],
 )
 def test_invalid_declarations(columns: str, message: str) -> None:
-    with pytest.raises(kafkalite.QueryError, match=message):
+    with pytest.raises(QueryError, match=message):
         declared_types(columns)
 
 
@@ -353,7 +354,7 @@ def test_a_subquery_finds_a_field_that_the_sample_missed(store: kafkalite.Store)
 def test_json_is_not_used_as_a_struct_or_a_list(store: kafkalite.Store) -> None:
     store.topic("t", value=kafkalite.JSON).append_many([{"o": {"p": p, "s": "abc"}, "l": [p, 0]} for p in (9, 10)])
     for item in ("max(o.p)", "count(t.o.p)", "o.p IS NULL", "o.s LIKE 'a%'", "max(o['p'])", "len(l)", "l[1]"):
-        with pytest.raises(kafkalite.QueryError, match="is JSON, so it does not behave like a struct or a list"):
+        with pytest.raises(QueryError, match="is JSON, so it does not behave like a struct or a list"):
             store.sql(f"SELECT {item} FROM t")
     query = "SELECT max(o.p::INT), max((l->>0)::INT), max(json_array_length(l)), count(o), max(o.s->>'$') FROM t"
     assert list(store.sql(query)) == [(10, 10, 2, 2, "abc")]

@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, OffsetOutOfRangeError, ProducerFencedError, QueryError, UnsupportedError
 from kafkalite.local.groups.admin import STATEMENT_GROUP
 
 pytest.importorskip("duckdb")
@@ -138,10 +139,10 @@ def test_a_query_survives_the_loss_of_its_group_but_not_of_its_state(store: kafk
     assert catch_up(store, TOTALS)["read"] == 1
     assert latest(store, "totals")[b"tea"]["n"] == 2
     store.admin.alter_offsets(group.group_id, {kafkalite.TopicPartition("orders", 0): 1})
-    with pytest.raises(kafkalite.OffsetOutOfRangeError, match="count records twice"):
+    with pytest.raises(OffsetOutOfRangeError, match="count records twice"):
         catch_up(store, TOTALS)
     store.delete_topic(f"_{group.group_id}")
-    with pytest.raises(kafkalite.QueryError, match="was deleted: DROP the query"):
+    with pytest.raises(QueryError, match="was deleted: DROP the query"):
         catch_up(store, TOTALS)
 
 
@@ -172,7 +173,7 @@ def test_the_target_is_found_in_any_case(store: kafkalite.Store) -> None:
     store.topic("large")
     catch_up(store, LARGE.replace("large", "LARGE"))
     assert store.topics() == ["_sql", f"_{store.admin.groups()[0].group_id}", "large", "orders"]
-    with pytest.raises(kafkalite.ConfigError, match="own results"):
+    with pytest.raises(ConfigError, match="own results"):
         store.sql("INSERT INTO Orders SELECT * FROM orders EMIT CHANGES")
 
 
@@ -209,7 +210,7 @@ def test_a_second_run_takes_over(store: kafkalite.Store) -> None:
     first, second = store.sql(LARGE), store.sql(LARGE)
     assert [next(first)["read"], next(first)["read"], next(second)["lag"]] == [0, 1, 0]
     orders.append({"amount": 61})
-    with pytest.raises(kafkalite.ProducerFencedError):
+    with pytest.raises(ProducerFencedError):
         next(first)
     assert next(second)["written"] == 1
     assert len(list(store.topic("large").read())) == 2
@@ -217,16 +218,16 @@ def test_a_second_run_takes_over(store: kafkalite.Store) -> None:
 
 def test_what_is_refused(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
-    with pytest.raises(kafkalite.ConfigError, match="own results"):
+    with pytest.raises(ConfigError, match="own results"):
         store.sql("INSERT INTO orders SELECT * FROM orders EMIT CHANGES")
-    with pytest.raises(kafkalite.UnsupportedError, match="LIMIT"):
+    with pytest.raises(UnsupportedError, match="LIMIT"):
         store.sql(f"{LARGE} LIMIT 3")
     for column in ("'x' AS _headers", "5 AS _timestamp"):
-        with pytest.raises(kafkalite.QueryError, match="becomes part of the record"):
+        with pytest.raises(QueryError, match="becomes part of the record"):
             store.sql(f"INSERT INTO x SELECT {column} FROM orders EMIT CHANGES")
-    with pytest.raises(kafkalite.QueryError, match="two columns have the name 'n'"):
+    with pytest.raises(QueryError, match="two columns have the name 'n'"):
         store.sql("INSERT INTO x SELECT amount AS n, _offset AS N FROM orders EMIT CHANGES")
-    with pytest.raises(kafkalite.UnsupportedError, match="EMIT CHANGES"):
+    with pytest.raises(UnsupportedError, match="EMIT CHANGES"):
         store.sql("INSERT INTO large SELECT * FROM orders")
 
 
@@ -259,7 +260,7 @@ def test_the_syntax_tree_identifies_a_statement(store: kafkalite.Store) -> None:
         == 0
     )
     for other, parameters in ((LARGE.replace("50", "5"), ()), (LARGE.replace("50", "?"), (5,))):
-        with pytest.raises(kafkalite.QueryError, match=r'(?s)query_id.*DROP QUERY "insert_large_from_orders"'):
+        with pytest.raises(QueryError, match=r'(?s)query_id.*DROP QUERY "insert_large_from_orders"'):
             store.sql(other, parameters)
     assert catch_up(store, LARGE.replace("large", "large WITH (query_id = 'second')"))["written"] == 1
     store.sql("DROP QUERY insert_large_from_orders")

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import ProducerFencedError
 
 pytest.importorskip("duckdb")
 
-from kafkalite import ConfigError, QueryError, UnsupportedError
+from kafkalite.errors import ConfigError, QueryError, UnsupportedError
 from kafkalite.sql.catalog import Catalog, last_checkpoint, read_latest
 from kafkalite.sql.persistent import Run
 from kafkalite.sql.runner import QueryRunner
@@ -96,7 +97,7 @@ def test_drop_fences_a_running_query(store: kafkalite.Store) -> None:
     running = store.sql("INSERT INTO out SELECT * FROM orders EMIT CHANGES")
     next(running)
     store.sql("DROP STREAM out")
-    with pytest.raises(kafkalite.ProducerFencedError):
+    with pytest.raises(ProducerFencedError):
         next(running)
     assert values(store, "out") == []
 

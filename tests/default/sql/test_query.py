@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import CorruptRecordError, QueryError, UnsupportedError
 
 pytest.importorskip("duckdb")
 
@@ -113,21 +114,21 @@ def test_a_query_sees_what_was_there_at_the_call(store: kafkalite.Store) -> None
 @pytest.mark.parametrize(
     ("text", "error", "message"),
     [
-        ("SELEC 1", kafkalite.QueryError, "syntax error"),
-        ("SELECT * FROM ordrs", kafkalite.QueryError, "ordrs does not exist"),
-        ("SELECT nothing FROM orders", kafkalite.QueryError, "nothing"),
-        ("SELECT id::DATE FROM orders", kafkalite.QueryError, "DATE"),
-        ("SELECT 1; SELECT 2", kafkalite.QueryError, "2 statements"),
-        ("", kafkalite.QueryError, "0 statements"),
-        ("DELETE FROM orders", kafkalite.UnsupportedError, "DELETE is not supported: append a tombstone"),
-        ("INSERT INTO copy SELECT * FROM orders", kafkalite.UnsupportedError, "ends in EMIT CHANGES"),
-        ("SELECT * FROM read_text('/etc/passwd')", kafkalite.QueryError, "disabled"),
-        ("SELECT * FROM '/etc/passwd'", kafkalite.QueryError, "does not exist"),
-        ("SELECT * FROM store", kafkalite.QueryError, "does not exist"),
-        ("ATTACH 'x.db'", kafkalite.UnsupportedError, "ATTACH"),
-        ("COPY orders TO 'x.csv'", kafkalite.UnsupportedError, "COPY"),
-        ("SET enable_external_access = true", kafkalite.UnsupportedError, "SET"),
-        ("SELECT getenv('HOME')", kafkalite.QueryError, "getenv"),
+        ("SELEC 1", QueryError, "syntax error"),
+        ("SELECT * FROM ordrs", QueryError, "ordrs does not exist"),
+        ("SELECT nothing FROM orders", QueryError, "nothing"),
+        ("SELECT id::DATE FROM orders", QueryError, "DATE"),
+        ("SELECT 1; SELECT 2", QueryError, "2 statements"),
+        ("", QueryError, "0 statements"),
+        ("DELETE FROM orders", UnsupportedError, "DELETE is not supported: append a tombstone"),
+        ("INSERT INTO copy SELECT * FROM orders", UnsupportedError, "ends in EMIT CHANGES"),
+        ("SELECT * FROM read_text('/etc/passwd')", QueryError, "disabled"),
+        ("SELECT * FROM '/etc/passwd'", QueryError, "does not exist"),
+        ("SELECT * FROM store", QueryError, "does not exist"),
+        ("ATTACH 'x.db'", UnsupportedError, "ATTACH"),
+        ("COPY orders TO 'x.csv'", UnsupportedError, "COPY"),
+        ("SET enable_external_access = true", UnsupportedError, "SET"),
+        ("SELECT getenv('HOME')", QueryError, "getenv"),
     ],
 )
 def test_what_is_refused(store: kafkalite.Store, text: str, error: type[Exception], message: str) -> None:
@@ -150,9 +151,9 @@ def test_what_is_refused(store: kafkalite.Store, text: str, error: type[Exceptio
 def test_an_error_names_the_topic_that_the_query_means(store: kafkalite.Store, text: str, hint: str) -> None:
     for name in ("order-events", "orders.failed", "group"):
         store.topic(name)
-    with pytest.raises(kafkalite.QueryError, match=hint):
+    with pytest.raises(QueryError, match=hint):
         store.sql(text)
-    with pytest.raises(kafkalite.QueryError) as error:
+    with pytest.raises(QueryError) as error:
         store.sql("SELECT ( FROM orders")
     assert "double quotes" not in str(error.value)
 
@@ -165,24 +166,24 @@ def test_show_tables_lists_the_topics(store: kafkalite.Store) -> None:
 
 def test_a_query_that_needs_too_much_memory_fails(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(database.SETTINGS, "memory_limit", "20MB")
-    with pytest.raises(kafkalite.QueryError, match="Out of Memory"):
+    with pytest.raises(QueryError, match="Out of Memory"):
         list(store.sql("SELECT a.id, random() r FROM orders a, orders b, orders c, orders d ORDER BY r"))
 
 
 def test_topics_that_differ_only_in_case(store: kafkalite.Store) -> None:
     store.topic("ORDERS", value=kafkalite.JSON).append({"id": 1})
     assert list(store.sql("SELECT count(*) FROM ORDERS")) == [(1,)]
-    with pytest.raises(kafkalite.UnsupportedError, match="case"):
+    with pytest.raises(UnsupportedError, match="case"):
         store.sql("SELECT * FROM orders, ORDERS")
 
 
 def test_an_error_of_reading_is_raised_as_it_is(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: Any) -> Any:
-        raise kafkalite.CorruptRecordError("offsets 3 to 4")
+        raise CorruptRecordError("offsets 3 to 4")
 
     monkeypatch.setattr("kafkalite.local.read.log_reader.LogReader.next_batch", broken)
     store.topic("typed")  # has no sample to read
-    with pytest.raises(kafkalite.CorruptRecordError, match="3 to 4"):
+    with pytest.raises(CorruptRecordError, match="3 to 4"):
         list(store.sql("SELECT id FROM orders"))
 
 
@@ -217,7 +218,7 @@ def test_an_error_leaves_no_threads(store: kafkalite.Store) -> None:
     gc.disable()
     try:
         for _ in range(10):
-            with pytest.raises(kafkalite.QueryError):
+            with pytest.raises(QueryError):
                 store.sql("SELECT nothing FROM orders")
         assert count() <= before + 10  # those of the last error, which pytest may still hold
     finally:

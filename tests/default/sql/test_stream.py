@@ -7,10 +7,11 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ProducerFencedError, QueryError
 
 pytest.importorskip("duckdb")
 
-from kafkalite import OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables import chunk
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.sql.persistent import Run
@@ -123,7 +124,7 @@ def test_a_table_refuses_a_key_in_two_partitions(store: kafkalite.Store) -> None
     catch_up(store, statement)
     assert next(store.sql("SELECT n FROM out")) == (8,)
     add(store, range(1), partition=(next(store.topic("t").read(key=b"0")).partition + 1) % 3)
-    with pytest.raises(kafkalite.QueryError, match="the table has two rows for it"):
+    with pytest.raises(QueryError, match="the table has two rows for it"):
         catch_up(store, statement)
 
 
@@ -141,6 +142,6 @@ def test_a_second_run_on_the_same_store_fences_the_first(store: kafkalite.Store)
     first = store.sql(COPY)
     next(first), next(first)
     assert catch_up(store, COPY)["read"] == 2
-    with pytest.raises(kafkalite.ProducerFencedError):
+    with pytest.raises(ProducerFencedError):
         next(first)
     assert copied(store) == list(range(4))

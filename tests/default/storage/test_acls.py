@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError
 from kafkalite.storage.acls import is_restricted
 from kafkalite.storage.catalog import CATALOG_LOG
 from tests.default.storage.kit import flip, frames_of
@@ -80,6 +81,6 @@ def test_an_acl_that_is_not_valid_is_refused_with_all_others(
     open_store: Callable[..., kafkalite.Store], field: str, value: Any
 ) -> None:
     store = open_store(":memory:")
-    with pytest.raises(kafkalite.ConfigError, match=f"{field}=|no {field}|{value!r}"):
+    with pytest.raises(ConfigError, match=f"{field}=|no {field}|{value!r}"):
         store.admin.add_acls(READ, READ._replace(**{field: value}))
     assert store.admin.acls() == []

@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import StoreBusyError
+from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.log import log
 from kafkalite.storage import checkpoint, index, opening, recovery, segment
 from kafkalite.storage.maintenance.check import TABLE_NAMES
@@ -163,7 +163,7 @@ def test_what_lies_before_a_checkpoint_is_not_read(
         assert [record.value for record in store.topic("t").tail(1)] == [b"8"]
         assert not store.check().ok
     resolve(path).index.unlink()  # which asks for a whole scan
-    with pytest.raises(kafkalite.CorruptRecordError):
+    with pytest.raises(CorruptRecordError):
         kafkalite.connect(path)
     assert recoveries == [True]
 

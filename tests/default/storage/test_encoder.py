@@ -10,17 +10,9 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
-    ConfigError,
-    InvalidRecordError,
-    Record,
-    RecordTooLargeError,
-    SerializationError,
-    Store,
-    Topic,
-    optional,
-)
+from kafkalite import Record, Store, Topic, optional
 from kafkalite.common.encoder import RawColumns
+from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.system import clock
 
 OpenStore = Callable[..., Store]

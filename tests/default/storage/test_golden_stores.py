@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-import kafkalite
+from kafkalite.errors import UnknownTopicError
 from kafkalite.storage import index, segment, superblock
 from tests.conftest import OpenStore
 from tests.kit.golden_stores import ARCHIVES, COMPACTION, DELAYS, DUE, GROUPS, LAYOUTS, TIMESTAMP_MS
@@ -39,7 +39,7 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     start = 2 if schema >= COMPACTION else 0
     assert [(one.offset, one.value) for one in orders.read(1)] == [(one, b"%d" % one) for one in range(start, 5)]
     assert orders.append(b"new", partition=1).offset == 5
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         store.topic("deleted", create=False)
     if schema >= GROUPS:
         assert [one.value for one in store.topic("results").read()] == [b"committed"]

@@ -13,6 +13,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import (
+    ClosedError,
     NotAStoreError,
     StoreLocationError,
     StoreNotFoundError,
@@ -479,7 +480,7 @@ def test_an_interrupted_closing_keeps_other_threads_from_its_descriptor(
     monkeypatch.setattr(locks.recover, "take", interrupt)
     with pytest.raises(KeyboardInterrupt):
         store.close()
-    with pytest.raises(kafkalite.ClosedError):
+    with pytest.raises(ClosedError):
         locks.write.holding(1, bool)
     with kafkalite.connect(path) as again:
         assert again.check().ok

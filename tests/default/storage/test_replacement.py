@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import StoreBusyError, StoreExistsError, StorePermissionError
+from kafkalite.errors import StoreBusyError, StoreExistsError, StorePermissionError
 from kafkalite.storage import opening, replacement
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.place import Place, resolve

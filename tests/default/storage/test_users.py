@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.credentials import MECHANISMS
+from kafkalite.errors import ConfigError
 from kafkalite.storage import users
 
 
@@ -60,7 +61,7 @@ def test_the_password_stands_nowhere(path: Path, open_store: Callable[..., kafka
 
 @pytest.mark.parametrize("name", ["", "two words", "é", "a" * 250, "a\0b", None])
 def test_a_name_that_is_not_valid_is_refused(open_store: Callable[..., kafkalite.Store], name: str) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="user name"):
+    with pytest.raises(ConfigError, match="user name"):
         open_store(":memory:").admin.add_user(name, "secret")
 
 
@@ -68,7 +69,7 @@ def test_a_name_that_is_not_valid_is_refused(open_store: Callable[..., kafkalite
 def test_a_password_that_is_not_valid_is_refused_unseen(
     open_store: Callable[..., kafkalite.Store], password: str
 ) -> None:
-    with pytest.raises(kafkalite.ConfigError, match="password of user 'alice'") as caught:
+    with pytest.raises(ConfigError, match="password of user 'alice'") as caught:
         open_store(":memory:").admin.add_user("alice", password)
     assert "secret" not in str(caught.value)
 
@@ -76,5 +77,5 @@ def test_a_password_that_is_not_valid_is_refused_unseen(
 def test_deleting_nobody_is_an_error(open_store: Callable[..., kafkalite.Store]) -> None:
     store = open_store(":memory:")
     for name in ("alice", "a" * 10_000):
-        with pytest.raises(kafkalite.ConfigError, match=r"no user .a|is not valid"):
+        with pytest.raises(ConfigError, match=r"no user .a|is not valid"):
             store.admin.delete_user(name)

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import KafkaliteError, StoreLocationError
+from kafkalite import KafkaliteError
+from kafkalite.errors import StoreLocationError
 from kafkalite.storage import leadership
 from kafkalite.storage.maintenance.backup import LOCK_NAME, UNFINISHED
 from kafkalite.storage.place import Place, resolve

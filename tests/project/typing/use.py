@@ -14,6 +14,7 @@ import pydantic
 
 import kafkalite
 from kafkalite import Delivery, Record, RecordBatch, RecordMetadata, Serde, Topic
+from kafkalite.errors import DeserializationError
 
 
 @dataclass
@@ -138,6 +139,6 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
         assert_type(mixed, Record[Any, Any])
     try:
         next(orders.read())
-    except kafkalite.DeserializationError as error:
+    except DeserializationError as error:
         print(error.record)
     assert_type(store.check().ok, bool)

@@ -8,6 +8,7 @@ from typing import Any, assert_type
 
 import kafkalite
 from kafkalite import Delivery, Record, RecordBatch, RecordMetadata, ShareRecord, TopicPartition, aio
+from kafkalite.storage.maintenance.check import Report
 
 
 @dataclass
@@ -72,7 +73,7 @@ async def main() -> None:
             await tx.abort()
         with store.transaction():  # type: ignore[attr-defined]  # error
             pass
-        assert_type(await store.check(), kafkalite.Report)
+        assert_type(await store.check(), Report)
         assert_type((await store.backup("copy.klite")).path.name, str)
 
 

@@ -19,6 +19,7 @@ import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.backup import Uploader, restore
 from kafkalite.backup.bucket import Bucket
+from kafkalite.errors import AuthenticationError
 from kafkalite.system import clock
 from tests.kit import procs
 from tests.kit.manual_clock import until
@@ -113,7 +114,7 @@ def test_the_server_refuses_a_second_put_and_wrong_credentials(tmp_path: Path, m
     assert [bucket.create("name", b"first"), bucket.create("name", b"second")] == [True, False]
     assert [bucket.get("name"), bucket.get("other")] == [b"first", None]
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
-    with kafkalite.connect(tmp_path / "shop.klite") as store, pytest.raises(kafkalite.AuthenticationError) as caught:
+    with kafkalite.connect(tmp_path / "shop.klite") as store, pytest.raises(AuthenticationError) as caught:
         Uploader(store, bucket.url).start()
     assert "hunter2" not in str(caught.value)
     assert os.environ["AWS_ACCESS_KEY_ID"] not in str(caught.value)

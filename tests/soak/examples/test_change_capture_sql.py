@@ -22,6 +22,7 @@ import pytest
 
 import kafkalite
 from examples.ecosystem import change_capture
+from kafkalite.errors import UnknownTopicError
 from tests.kit import apache_kafka
 from tests.kit.postgres import postgres
 from tests.kit.procs import Child
@@ -108,7 +109,7 @@ def has_record(store: kafkalite.Store, topic: str, text: bytes) -> bool:
     """Return whether one of the last committed records of a partition contains this text."""
     try:
         handle = store.topic(topic, create=False)
-    except kafkalite.UnknownTopicError:
+    except UnknownTopicError:
         return False
     start = {partition: max(0, end - 50) for partition, end in handle.end_offsets().items()}
     return any(text in (record.value or b"") for record in handle.read(start=start))

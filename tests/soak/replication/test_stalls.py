@@ -20,6 +20,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backup import restore
+from kafkalite.errors import NotEnoughReplicasError
 from kafkalite.replication.status import ask_host
 from tests.kit.manual_clock import until
 from tests.kit.replicas import NAMES, Replicas
@@ -61,7 +62,7 @@ class Register:
         before = self.known
         try:
             found = step(store, topic)
-        except (kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, kafkalite.NotEnoughReplicasError):
+        except (kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, NotEnoughReplicasError):
             self.counts[f"{step.__name__} timed out"] += 1
             return
         except Exception as error:

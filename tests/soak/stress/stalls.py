@@ -29,6 +29,7 @@ from unittest.mock import patch
 from confluent_kafka import KafkaException, Producer
 
 import kafkalite
+from kafkalite.errors import StoreBusyError
 from kafkalite.mirror import mirror
 from kafkalite.remote import connection
 from kafkalite.sql.catalog import Catalog
@@ -46,7 +47,7 @@ QUERY: Final = """
     CREATE TABLE {} AS SELECT WINDOWSTART AS start, count(*) AS n, sum(id) AS total
     FROM events WINDOW TUMBLING (SIZE 1 MINUTE, GRACE PERIOD 0 SECONDS) GROUP BY window_start EMIT FINAL
 """
-UNAVAILABLE: Final = kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, kafkalite.StoreBusyError
+UNAVAILABLE: Final = kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, StoreBusyError
 
 
 def serve(path: str, advertised: str) -> None:

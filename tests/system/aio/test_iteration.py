@@ -86,7 +86,8 @@ def test_ctrl_c_ends_a_follower_sends_what_lingers_and_closes_the_store(path: Pa
 
 FORK = """
 import asyncio, os, sys
-from kafkalite import ForkedError, aio
+from kafkalite import aio
+from kafkalite.errors import ForkedError
 
 async def first():
     global store, topic, producer, reading

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-import kafkalite
 from kafkalite.api.query_result import QueryResult
+from kafkalite.errors import UnsupportedError
 
 
 @pytest.mark.parametrize(("method", "package"), [("df", "pandas"), ("pl", "polars")])
@@ -15,5 +15,5 @@ def test_a_missing_package_is_named_and_not_what_that_needs(method: str, package
         raise ModuleNotFoundError("No module named 'numpy'")
 
     source: Any = SimpleNamespace(columns=["n"], is_endless=False, may_retract=False, table=without)
-    with pytest.raises(kafkalite.UnsupportedError, match=f"pip install {package}"):
+    with pytest.raises(UnsupportedError, match=f"pip install {package}"):
         getattr(QueryResult(source), method)()

@@ -4,11 +4,8 @@ import os
 
 import pytest
 
-from kafkalite import (
-    ForkedError,
-    Store,
-    Topic,
-)
+from kafkalite import Store, Topic
+from kafkalite.errors import ForkedError
 from tests.default.api.test_share_group import jobs, store
 from tests.default.local.share_groups.kit import drained
 

@@ -6,12 +6,8 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
-    InvalidRecordError,
-    RecordTooLargeError,
-    Store,
-    UnknownTopicError,
-)
+from kafkalite import Store
+from kafkalite.errors import InvalidRecordError, RecordTooLargeError, UnknownTopicError
 from tests.default.api.test_topic import store
 from tests.kit import procs
 

@@ -14,6 +14,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backup import Uploader, restore
+from kafkalite.errors import AuthenticationError, BackupError
 from tests.kit import procs
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
@@ -105,7 +106,7 @@ def echoing(status: int) -> Iterator[int]:
             server.shutdown()
 
 
-@pytest.mark.parametrize(("status", "error"), [(403, kafkalite.AuthenticationError), (400, kafkalite.BackupError)])
+@pytest.mark.parametrize(("status", "error"), [(403, AuthenticationError), (400, BackupError)])
 def test_errors_have_no_credentials(
     status: int, error: type[Exception], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -129,7 +130,7 @@ def test_a_silent_bucket_delays_no_append_and_fills_no_disk(tmp_path: Path, monk
         uploader, orders = Uploader(store, "s3://b/shop"), store.topic("orders", compression_type="uncompressed")
 
         def upload() -> None:
-            with pytest.raises(kafkalite.BackupError) as caught:
+            with pytest.raises(BackupError) as caught:
                 uploader.sync()
             errors.append(caught.value)
 

@@ -20,6 +20,7 @@ from playwright.sync_api import Browser, Locator, Page
 
 import kafkalite
 from examples.flights.flights import COLUMN, read_flights
+from kafkalite.errors import QueryError
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 
@@ -109,7 +110,7 @@ def fill(store: kafkalite.Store, *, can_schedule: bool = True) -> None:
     store.sql("CREATE TABLE by_origin AS SELECT origin, count(*) AS flights FROM flights GROUP BY origin")
     QueryRunner(store).run(until="end")
     store.sql("CREATE STREAM codes AS SELECT CAST(carrier AS INTEGER) AS code FROM departures")
-    with contextlib.suppress(kafkalite.QueryError):
+    with contextlib.suppress(QueryError):
         QueryRunner(store).run(until="end")
     store.sql("CREATE STREAM late AS SELECT * FROM flights WHERE dep_delay > 60")
 

@@ -7,7 +7,8 @@ from contextlib import ExitStack
 from typing import Any
 
 import kafkalite
-from kafkalite import FencedMemberError, OffsetConflictError
+from kafkalite import OffsetConflictError
+from kafkalite.errors import FencedMemberError
 from tests.default.contract.kit import blocking_only, over
 from tests.default.contract.test_state import PAGES, as_dict, increment, table_of
 from tests.kit import procs

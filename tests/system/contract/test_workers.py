@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import WorkerError
 from tests.default.api.workers.test_pool import fill
 from tests.default.contract.kit import blocking_only
 from tests.kit.manual_clock import until
@@ -77,7 +78,7 @@ def test_a_record_that_cannot_be_decoded_becomes_a_dead_letter(store: kafkalite.
 @pytest.mark.full
 def test_the_next_pool_begins_at_the_record_that_ended_the_last(store: kafkalite.Store, name: str) -> None:
     group = store.consumer_group(name, fill(store, [b"a", b"bad", b"c"]))
-    with pytest.raises(kafkalite.WorkerError, match="offset 1 failed"):
+    with pytest.raises(WorkerError, match="offset 1 failed"):
         group.run(handlers.fail_at_bad, retries=0, until="end")
     group.run(handlers.handle, until="end")
     assert values("handled") == ["a", "bad", "c"]

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import StoreNotFoundError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import checkpoint, superblock
 from kafkalite.storage.place import resolve
@@ -371,7 +372,7 @@ class Judge:
         LEDGER.acknowledged(count(allowed[0]))
         try:
             found: Topics | None = scribe.open()
-        except kafkalite.StoreNotFoundError:
+        except StoreNotFoundError:
             found = None
         if found not in allowed and not (found == {} and None in allowed):
             self._count_wrong(found, allowed, story)

@@ -20,8 +20,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import CorruptRecordError, KafkaliteError
+from kafkalite import KafkaliteError
 from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame, segment, superblock
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.place import resolve

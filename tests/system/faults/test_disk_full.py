@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import Journal
 from kafkalite.storage.segment import BYTE_MASK
 from tests.default.storage.kit import extents_of
@@ -172,7 +173,7 @@ def cut_and_read(truth: small_store.Truth, length: int, *, is_mapped: bool) -> s
         with damage.cut(file, last.start + length):
             try:
                 small_store.contents(store)
-            except kafkalite.CorruptRecordError as error:
+            except CorruptRecordError as error:
                 if "segment" not in str(error):
                     return f"wrong: {error}"
             else:

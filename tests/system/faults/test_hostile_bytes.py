@@ -24,6 +24,7 @@ from hypothesis import strategies as st
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats import serde
 from kafkalite.formats.records import batch, compression, control, conversion, envelope, native, partitioner
 from kafkalite.formats.records.checksum import hash64
@@ -223,7 +224,7 @@ def test_every_seed_as_it_is(name: str) -> None:
 def test_a_payload_that_says_it_is_larger_than_it_can_be(data: bytes, why: str) -> None:
     tracemalloc.start()
     try:
-        with pytest.raises(kafkalite.CorruptRecordError, match=why):
+        with pytest.raises(CorruptRecordError, match=why):
             compression.decompress(4, data)
         assert tracemalloc.get_traced_memory()[1] < 3 * MIB
     finally:
@@ -238,7 +239,7 @@ def test_a_small_frame_that_grows_hugely_is_bounded_by_what_it_says() -> None:
     for magic in envelope.MAGICS:
         tracemalloc.start()
         try:
-            with pytest.raises(kafkalite.CorruptRecordError):
+            with pytest.raises(CorruptRecordError):
                 batch.decode(with_payload(bomb, magic=magic, codec=4, count=2))
             assert tracemalloc.get_traced_memory()[1] < 200 * MIB
         finally:
@@ -253,7 +254,7 @@ def test_a_count_that_the_payload_does_not_hold(magic: int, count: int) -> None:
     data = with_payload(payload, magic=magic, count=count, delta=2**31 - 1)
     tracemalloc.start()
     try:
-        with pytest.raises(kafkalite.CorruptRecordError):
+        with pytest.raises(CorruptRecordError):
             batch.decode(data)
         assert tracemalloc.get_traced_memory()[1] < MIB
     finally:

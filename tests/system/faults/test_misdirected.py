@@ -17,6 +17,7 @@ import pytest
 
 import kafkalite
 from kafkalite import KafkaliteError
+from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame, superblock
 from tests.default.storage.kit import extents_of, frames_of, state_of
 from tests.kit import damage, small_store
@@ -177,7 +178,7 @@ def read_around(store: kafkalite.Store, truth: Truth, file: Path, before: bytes)
         size = frame.HEADER_SIZE + found.length
         topic = store.topic(name, create=False)
         is_hit = now[byte : byte + size] != before[byte : byte + size]
-        with pytest.raises(kafkalite.CorruptRecordError) if is_hit else nullcontext():
+        with pytest.raises(CorruptRecordError) if is_hit else nullcontext():
             one = next(topic.read(number, start=base))
             assert (one.offset, one.timestamp_ms, one.key, one.value, one.headers) == truth.answer[found.log_id][base]
 
@@ -215,7 +216,7 @@ def use(truth: Truth) -> str:
             for row in rows:
                 try:
                     one = next(store.topic(name, create=False).read(number, start=row[0]))
-                except kafkalite.CorruptRecordError:
+                except CorruptRecordError:
                     continue
                 if (one.offset, one.timestamp_ms, one.key, one.value, one.headers) != row:
                     return f"wrong: {one}"

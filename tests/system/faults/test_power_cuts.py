@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import frame, recovery, segment, superblock
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
@@ -283,7 +284,7 @@ def test_canary_a_flush_that_is_thought_to_cover_what_came_while_it_lasted(
 
     monkeypatch.setattr(Flusher, "_flush", seen)
     monkeypatch.setattr(SharedPage, "set_flushed", rash)
-    with LEDGER.apart(), pytest.raises((AssertionError, kafkalite.CorruptRecordError), match=r"assert|witnesses"):
+    with LEDGER.apart(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
         test_a_commit_that_rode_on_the_flush_of_another_survives_as_well(workshop, monkeypatch, "s")
 
 
@@ -358,7 +359,7 @@ def is_refused(recording: Recording, cut: Cut, place: Path) -> bool:
             with kafkalite.connect(path, create=False) as store:
                 assert recording.story.is_known(outage.read(store))
                 assert store.check().ok
-        except kafkalite.CorruptRecordError:
+        except CorruptRecordError:
             return True
         return False
 

@@ -19,6 +19,7 @@ import pytest
 
 import kafkalite
 from kafkalite import KafkaliteError
+from kafkalite.errors import CorruptRecordError, NotAStoreError
 from kafkalite.storage import opening, superblock
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk
@@ -147,7 +148,7 @@ def test_a_large_file_that_begins_with_zeros_is_not_taken_for_an_unfinished_stor
     path = tmp_path / "disk.img"
     data = bytes(1 << 20) + b"years of work"
     path.write_bytes(data)
-    with pytest.raises(kafkalite.NotAStoreError, match="begins with zeros"):
+    with pytest.raises(NotAStoreError, match="begins with zeros"):
         kafkalite.connect(path)
     assert path.read_bytes() == data
     LEDGER.fault("connect", "disk.img", "a file of somebody else's")
@@ -260,7 +261,7 @@ def read_what_is_left(truth: Truth, *, may_lose: bool) -> str:
             for row in truth.answer[log_id]:
                 try:
                     one = next(store.topic(name, create=False).read(number, start=row[0]))
-                except kafkalite.CorruptRecordError:
+                except CorruptRecordError:
                     continue
                 if (one.offset, one.timestamp_ms, one.key, one.value, one.headers) != row:
                     return f"wrong: {one}"

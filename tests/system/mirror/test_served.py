@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import OffsetConflictError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
@@ -145,5 +146,5 @@ def test_a_header_name_that_is_not_utf_8_is_a_clear_error(served: Served) -> Non
     state = served.store.topic("odd")._state
     batch = envelope.seal(payload, 1, 5, 5, 0, None, magic=envelope.MAGIC_V2)
     engine_of(served.store).append([Append(state.log_ids[0], batch, state)])
-    with kafkalite.connect(served.url) as remote, pytest.raises(kafkalite.CorruptRecordError, match="not UTF-8"):
+    with kafkalite.connect(served.url) as remote, pytest.raises(CorruptRecordError, match="not UTF-8"):
         list(remote.topic("odd").read())

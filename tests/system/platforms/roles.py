@@ -4,6 +4,7 @@ import itertools
 from pathlib import Path
 
 import kafkalite
+from kafkalite.errors import OffsetOutOfRangeError
 from tests.kit.procs import AckFile
 
 FILLER = bytes(range(256)) * 64
@@ -49,6 +50,6 @@ def follow(path: str) -> None:
         while True:
             try:
                 print("read", sum(1 for _ in store.topic("expiring").read()))
-            except kafkalite.OffsetOutOfRangeError:  # the background cleaner has overtaken it
+            except OffsetOutOfRangeError:  # the background cleaner has overtaken it
                 continue
             input()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import StoreGoneError, UnsupportedError
 from kafkalite.system import disk
 from tests.kit import procs
 
@@ -55,11 +56,11 @@ def test_a_killed_member_repeats_only_its_in_flight_record(path: Path) -> None:
 
 @pytest.mark.needs("movable")
 def test_an_append_to_a_deleted_store_is_not_acknowledged(path: Path) -> None:
-    with contextlib.suppress(kafkalite.StoreGoneError), kafkalite.connect(path) as store:  # closing may report it too
+    with contextlib.suppress(StoreGoneError), kafkalite.connect(path) as store:  # closing may report it too
         topic = store.topic("t")
         topic.append(b"x")
         (shutil.rmtree if path.is_dir() else Path.unlink)(path)
-        with pytest.raises(kafkalite.StoreGoneError):
+        with pytest.raises(StoreGoneError):
             topic.append(b"y")
 
 
@@ -125,6 +126,6 @@ def test_reserved_space_is_allocated_and_reads_as_zeros(tmp_path: Path) -> None:
 def test_a_platform_without_replication_refuses_it(tmp_path: Path) -> None:
     from kafkalite.replication.host import Host
 
-    with pytest.raises(kafkalite.UnsupportedError, match="only on Linux and macOS"):
+    with pytest.raises(UnsupportedError, match="only on Linux and macOS"):
         Host(tmp_path / "store", "a", "a=127.0.0.1:9092,b=127.0.0.1:9192,c=127.0.0.1:9292")
     assert list(tmp_path.iterdir()) == []

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import StoreLocationError, UnsupportedError
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 
@@ -22,12 +23,12 @@ def test_the_emulation_is_in_effect(tmp_path: Path) -> None:
 def test_a_file_system_without_a_full_flush_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setenv(FILE_SYSTEM, "ntfs")
-        with pytest.raises(kafkalite.UnsupportedError, match=r"F_FULLFSYNC.*power failure"):
+        with pytest.raises(UnsupportedError, match=r"F_FULLFSYNC.*power failure"):
             kafkalite.connect(path)
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"x")
     monkeypatch.setenv(FILE_SYSTEM, "ntfs")
-    with pytest.raises(kafkalite.UnsupportedError, match="F_FULLFSYNC"):
+    with pytest.raises(UnsupportedError, match="F_FULLFSYNC"):
         kafkalite.connect(path)
 
 
@@ -36,7 +37,7 @@ def test_a_volume_that_is_not_local_is_refused(
     path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, named: str
 ) -> None:
     monkeypatch.setenv(FILE_SYSTEM, kind)
-    with pytest.raises(kafkalite.StoreLocationError, match=rf"network file system \({named}\)"):
+    with pytest.raises(StoreLocationError, match=rf"network file system \({named}\)"):
         kafkalite.connect(path)
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.system.platform import native
 
 
@@ -13,7 +14,7 @@ from kafkalite.system.platform import native
 def test_a_name_that_windows_would_change_is_refused_there(tmp_path: Path, name: str) -> None:
     target = f"{tmp_path}/{name}"
     if native.NAME == "Windows":
-        with pytest.raises(kafkalite.ConfigError, match="is not a valid path, because"):
+        with pytest.raises(ConfigError, match="is not a valid path, because"):
             kafkalite.connect(target)
         assert not list(tmp_path.iterdir())
     else:

@@ -14,6 +14,7 @@ import pytest
 import kafkalite
 from kafkalite.api.batches import Batches
 from kafkalite.api.store import engine_of
+from kafkalite.errors import DeliveryError
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
 PATIENCE = 30
@@ -80,7 +81,7 @@ def test_an_interrupt_at_any_moment_leaves_no_lock_held(
         producer.flush()  # what the interrupted call had queued: otherwise each call has more to do than the one before
         at += 1
     assert at > 3
-    with contextlib.suppress(kafkalite.DeliveryError):
+    with contextlib.suppress(DeliveryError):
         producer.close()
 
 

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import kafkalite
+from kafkalite.errors import ClosedError
 from kafkalite.system import disk
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
@@ -78,7 +79,7 @@ def close_under_threads(path: Path, directory: Path, rounds: int) -> None:
                 while True:
                     scribe.append(5_000)
                     list(scribe.topic.tail(1))
-            except kafkalite.ClosedError:
+            except ClosedError:
                 return
             except BaseException as error:
                 strange.append(error)

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import StoreSettingsError
 from tests.kit.forks import PATIENCE_S, Board, results
 from tests.kit.procs import AckFile
 from tests.system.processes import history
@@ -68,7 +69,7 @@ def create_with(path: Path, durability: str) -> str:
     try:
         with kafkalite.connect(path, durability=durability) as store:
             return str(store.settings["durability"])
-    except kafkalite.StoreSettingsError:
+    except StoreSettingsError:
         return "refused"
 
 

@@ -371,7 +371,7 @@ def append_until_closed():
     try:
         while True:
             topic.append(b"v")
-    except kafkalite.ClosedError:
+    except kafkalite.errors.ClosedError:
         print("closed", flush=True)
 
 store = kafkalite.connect(sys.argv[1])

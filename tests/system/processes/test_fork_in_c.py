@@ -23,6 +23,7 @@ import pytest
 import kafkalite
 from kafkalite import aio
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ForkedError, StoreBusyError
 from kafkalite.storage import engine as engine_module
 from kafkalite.system import disk, lifecycle
 from tests.kit import procs
@@ -159,7 +160,7 @@ def test_the_parents_group_and_pending_records_stay_its_own(fork: Fork, place: P
             with store.consumer_group("g", topic) as group:
 
                 def child() -> None:
-                    with pytest.raises(kafkalite.ForkedError, match="parent process"):
+                    with pytest.raises(ForkedError, match="parent process"):
                         group.poll(timeout=0)
                     store.close()
 
@@ -214,7 +215,7 @@ def test_a_fork_while_another_thread_holds_locks(fork: Fork, place: Path, tmp_pa
             def child() -> None:
                 assert values(topic) == []
                 if where == "index commit":
-                    with pytest.raises(kafkalite.StoreBusyError):
+                    with pytest.raises(StoreBusyError):
                         engine_of(store).locks.write.holding(0.05, bool)
                 has_read.touch()
                 until(lambda: values(topic), "the parent's record")

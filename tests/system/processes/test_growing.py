@@ -18,7 +18,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     for partitions in range(2, 40):
         try:
             topic.alter(partitions=partitions)
-        except kafkalite.InvalidPartitionsError:
+        except kafkalite.errors.InvalidPartitionsError:
             continue
         reached.append(partitions)
         topic.append(b"%d" % partitions, partition=partitions - 1)

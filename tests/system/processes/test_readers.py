@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
+from kafkalite.errors import StoreBusyError
 from kafkalite.storage import index
 from kafkalite.storage.place import resolve
 from kafkalite.system import wakeup
@@ -226,7 +227,7 @@ def test_appends_wait_for_a_stopped_reader_that_lets_the_index_grow_and_name_it(
     until(lambda: board[0] == 1, "the reader")
     index_growth(store, place, 300)  # a reader that runs is not waited for
     reader.stop()
-    with pytest.raises(kafkalite.StoreBusyError, match=rf"kill -CONT {reader.pid}\)"):
+    with pytest.raises(StoreBusyError, match=rf"kill -CONT {reader.pid}\)"):
         append_briefly(store, 129)
     board[1] = 1
     reader.resume()

@@ -18,6 +18,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import InvalidRecordStateError
 from kafkalite.local.share_groups.state_machine import SharePartition
 from kafkalite.storage.place import resolve
 from kafkalite.system import clock, disk
@@ -227,7 +228,7 @@ def take_and_accept_late(path: Path, board: Board) -> str:
             time.sleep(0.001)
         try:
             group.accept(record)
-        except kafkalite.InvalidRecordStateError as error:
+        except InvalidRecordStateError as error:
             return str(error)
         return "taken"
 

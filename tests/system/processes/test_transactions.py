@@ -19,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
+from kafkalite.errors import ForkedError
 from kafkalite.local.groups import heartbeat
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.system import disk
@@ -136,7 +137,7 @@ def in_child(tx: Any, topic: Any, delivery: Any) -> str:
     for call in (lambda: tx.send(topic, b"x"), tx.abort, tx.__enter__, delivery.result):
         try:
             call()
-        except kafkalite.ForkedError:
+        except ForkedError:
             found.append("forked")
     tx.__exit__(None, None, None)
     tx.close()

@@ -9,6 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backend import Commit, MemberOffsets
+from kafkalite.errors import FencedMemberError
 from kafkalite.remote import extensions
 from tests.conftest import OpenStore
 from tests.default.remote.test_extensions import TIMEOUT, append, conditional, connected, values, writer_of
@@ -59,6 +60,6 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
             assert consumer.poll(TIMEOUT).value() == b"input"
             member: Any = SimpleNamespace(group_id="g", member_id=consumer.memberid(), owned={0: (topic, 0)})
             commit(b"output", 1)
-        with pytest.raises(kafkalite.FencedMemberError):
+        with pytest.raises(FencedMemberError):
             commit(b"zombie", 2)
     assert (values(store), store.admin.groups("g")[0].partitions[0].committed) == ([b"input", b"output"], 1)

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import KafkaTimeoutError, OutcomeUnknownError, SequenceError
+from kafkalite import KafkaTimeoutError, OutcomeUnknownError
+from kafkalite.errors import SequenceError
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import until
 from tests.kit.plain_server import without_extensions

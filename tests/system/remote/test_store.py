@@ -39,7 +39,7 @@ with kafkalite.connect(sys.argv[1]) as cluster:
         producer.send(orders, "producer").result()
         try:
             next(records)
-        except kafkalite.ForkedError:
+        except kafkalite.errors.ForkedError:
             orders.append("child")
         sys.exit()
     print(os.waitpid(child, 0)[1])

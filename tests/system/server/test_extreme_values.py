@@ -17,6 +17,7 @@ import pytest
 import kafkalite
 from kafkalite import metrics
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.envelope import MAGIC_V2, seal
 from kafkalite.formats.schemas.apis import APIS
@@ -186,6 +187,6 @@ def test_extreme_values_in_plausible_requests_break_nothing(
                 audit(store, server, tmp_path / f"copy-{number}.klite")
         wire.socket.close()
     for group in store.admin.groups():  # an embedded member continues from whatever a client has committed
-        with contextlib.suppress(kafkalite.ConfigError), store.consumer_group(group.group_id, "log") as member:
+        with contextlib.suppress(ConfigError), store.consumer_group(group.group_id, "log") as member:
             member.poll(timeout=0)
     assert not caplog.records, caplog.text

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import StoreBusyError
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from tests.default.server.test_server import is_open
 from tests.kit import procs
@@ -19,11 +20,11 @@ def test_one_server_at_a_time_serves_a_store(tmp_path: Path) -> None:
 import sys, kafkalite
 try:
     kafkalite.serve(sys.argv[1], port=0)
-except kafkalite.StoreBusyError as error:
+except kafkalite.errors.StoreBusyError as error:
     print(error)
 """
     with kafkalite.serve(path, port=0) as server:
-        with pytest.raises(kafkalite.StoreBusyError, match=f"served already, by process {os.getpid()}"):
+        with pytest.raises(StoreBusyError, match=f"served already, by process {os.getpid()}"):
             kafkalite.serve(path, port=0)
         with procs.python(code, path) as child:
             assert f"served already, by process {os.getpid()}" in child.succeed()[-1]

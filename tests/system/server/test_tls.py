@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-import kafkalite
+from kafkalite.errors import ConfigError
 from kafkalite.server.tls import server_context
 from tests.default.server.test_tls import issue
 
@@ -22,9 +22,9 @@ def test_a_certificate_may_be_its_own_authority(tmp_path: Path, issue: Callable[
     certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
     subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
     assert server_context(certificate, key).minimum_version == ssl.TLSVersion.TLSv1_2
-    with pytest.raises(kafkalite.ConfigError, match=r"key in .*other\.pem' does not belong"):
+    with pytest.raises(ConfigError, match=r"key in .*other\.pem' does not belong"):
         server_context(certificate, issue("other.pem", key_type=trustme.KeyType.RSA))
     locked = tmp_path / "locked.pem"
     subprocess.run(["openssl", "pkey", "-in", key, "-aes256", "-passout", "pass:x", "-out", locked], check=True)
-    with pytest.raises(kafkalite.ConfigError, match=r"locked\.pem' is encrypted: write it without"):
+    with pytest.raises(ConfigError, match=r"locked\.pem' is encrypted: write it without"):
         server_context(certificate, locked)

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.errors import OffsetOutOfRangeError
 
 pytest.importorskip("duckdb")
 
-from kafkalite import QueryError
+from kafkalite.errors import QueryError
 from kafkalite.formats.tables import chunk
 from tests.default.sql.test_insertion import latest, store
 from tests.default.sql.test_persistent import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
@@ -130,7 +131,7 @@ def test_records_after_create_must_not_be_removed_before_the_first_run(store: ka
     store.sql(f"CREATE {TOTALS}")
     add(store, 2, 3)
     store.topic("orders").delete_records({0: removed})
-    with pytest.raises(kafkalite.OffsetOutOfRangeError) if removed == 2 else nullcontext():
+    with pytest.raises(OffsetOutOfRangeError) if removed == 2 else nullcontext():
         assert run(store)["totals"]["read"] == 2
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import QueryError
 
 pytest.importorskip("duckdb")
 
@@ -59,5 +60,5 @@ def test_a_runner_takes_over_from_one_that_has_stopped(
 def test_run_raises_when_every_query_has_failed(store: kafkalite.Store) -> None:
     add(store, "x")
     store.sql("CREATE STREAM out AS SELECT amount::INT AS n FROM orders")
-    with pytest.raises(kafkalite.QueryError, match="offset 1"):
+    with pytest.raises(QueryError, match="offset 1"):
         QueryRunner(store).run()

@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import StoreFailedError, StoreFullError
+from kafkalite.errors import StoreFailedError, StoreFullError, StoreSettingsError
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk, locks
 from tests.default.storage.kit import append, values
@@ -131,7 +131,7 @@ def test_index_deleted(path: Path, names: list[str]) -> None:
 def test_published_past_durable(path: Path) -> None:
     """Durability is the store's: no connection publishes what another has not flushed."""
     with kafkalite.connect(path) as store:
-        with pytest.raises(kafkalite.StoreSettingsError):
+        with pytest.raises(StoreSettingsError):
             kafkalite.connect(path, durability="none")
         topic = store.topic("t")
         for number in range(5):

@@ -53,7 +53,7 @@ from kafkalite.system import disk
 disk.pid_namespace = lambda: 1
 try:
     kafkalite.connect(sys.argv[1])
-except kafkalite.StoreLocationError as error:
+except kafkalite.errors.StoreLocationError as error:
     print("refused", error)
 """
     with kafkalite.connect(path) as store:
@@ -70,7 +70,7 @@ from kafkalite.storage import index
 index.SCHEMA += 1
 try:
     kafkalite.connect(sys.argv[1])
-except kafkalite.StoreVersionError as error:
+except kafkalite.errors.StoreVersionError as error:
     print("refused", error)
 """
     with kafkalite.connect(path) as store:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-import kafkalite
 from kafkalite.cli.journal_walk import open_journal
+from kafkalite.errors import StoreBusyError, StoreFailedError
 from kafkalite.storage import replacement
 from kafkalite.storage.maintenance import repair
 from kafkalite.storage.maintenance.salvage import Salvage
@@ -92,7 +92,7 @@ def test_finishing_may_fail_at_every_step(
         old = make(tmp_path / str(step) / "s.db", b"old", is_directory=is_directory)
         make(old.replacement, b"new", is_directory=is_directory)
         killed(old)
-        with contextlib.suppress(Killed, kafkalite.StoreFailedError), Fault(step, error) as fault:
+        with contextlib.suppress(Killed, StoreFailedError), Fault(step, error) as fault:
             replacement.locate(old.path)
         assert read(old.path) == [b"new"]
         if len(fault.steps) < step:
@@ -127,7 +127,7 @@ def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: 
     with python(APPEND, old.path, "40") as writer:
         writer.wait_for("ready")
         while writer.is_running():
-            with contextlib.suppress(kafkalite.StoreBusyError), repair.alone(old) as release:
+            with contextlib.suppress(StoreBusyError), repair.alone(old) as release:
                 with repair.new_store(old) as work:
                     repair.build(work, Salvage(old))
                     replacement.replace(old, kept, release)

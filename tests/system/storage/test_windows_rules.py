@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import StoreFailedError
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, reboot, values
@@ -65,7 +66,7 @@ def test_a_repair_that_fails_removes_its_copy(path: Path, monkeypatch: pytest.Mo
 
     damaged_shop(path)
     monkeypatch.setattr(disk, "on_step", fail)
-    with windows_rules(), pytest.raises(kafkalite.StoreFailedError):
+    with windows_rules(), pytest.raises(StoreFailedError):
         kafkalite.repair(path)
     assert not resolve(path).replacement.exists()
 

@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Any, Final
 
 import kafkalite
-from kafkalite import OffsetConflictError, OffsetOutOfRangeError
+from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions

@@ -13,6 +13,7 @@ import pytest
 import kafkalite
 from kafkalite.api.workers import pool
 from kafkalite.api.workers.arguments import checked_handling
+from kafkalite.errors import ConcurrentUseError, ConfigError, UnknownTopicError
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def fill(store: kafkalite.Store, *partitions: list[bytes]) -> kafkalite.Topic[by
 
 def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with store.share_group("g", "jobs") as group, pytest.raises(kafkalite.ConcurrentUseError, match="is entered"):
+    with store.share_group("g", "jobs") as group, pytest.raises(ConcurrentUseError, match="is entered"):
         group.run(handle)
 
 
@@ -50,13 +51,13 @@ def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
 def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store, kind: str) -> None:
     fill(store, [b"a"])
     group = getattr(store, kind)("g", "jobs")
-    with pytest.raises(kafkalite.ConfigError, match="retries=-1 is not valid"):
+    with pytest.raises(ConfigError, match="retries=-1 is not valid"):
         group.run(handle, retries=-1)
-    with pytest.raises(kafkalite.ConfigError, match="dead_letter=7 is not valid"):
+    with pytest.raises(ConfigError, match="dead_letter=7 is not valid"):
         group.run(handle, dead_letter=7)
-    with pytest.raises(kafkalite.ConfigError, match="a topic that the group itself reads"):
+    with pytest.raises(ConfigError, match="a topic that the group itself reads"):
         group.run(handle, dead_letter="jobs")
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         group.run(handle, dead_letter="missing")
 
 
@@ -91,7 +92,7 @@ def test_handler_that_no_other_process_can_import_is_refused_saying_why(
     store: kafkalite.Store, handler: Any, why: str
 ) -> None:
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.ConfigError, match=why):
+    with pytest.raises(ConfigError, match=why):
         store.consumer_group("g", "jobs").run(handler)
 
 
@@ -101,31 +102,31 @@ def test_handler_of_an_interpreter_is_refused(store: kafkalite.Store, monkeypatc
     exec("def handler(record): ...", vars(typed))
     monkeypatch.setitem(sys.modules, "__main__", typed)
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.ConfigError, match="typed into an interpreter"):
+    with pytest.raises(ConfigError, match="typed into an interpreter"):
         store.consumer_group("g", "jobs").run(typed.handler)
 
 
 def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(multiprocessing.current_process(), "name", "kafkalite-worker-1")
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.ConfigError, match='under `if __name__ == "__main__":`'):
+    with pytest.raises(ConfigError, match='under `if __name__ == "__main__":`'):
         store.consumer_group("g", "jobs").run(handle, until="end")
 
 
 @pytest.mark.parametrize(
     ("given", "error", "why"),
     [
-        ({"workers": 0}, kafkalite.ConfigError, "workers=0"),
-        ({"workers": True}, kafkalite.ConfigError, "workers=True"),
-        ({"retries": -1}, kafkalite.ConfigError, "retries=-1"),
-        ({"backoff": -1}, kafkalite.ConfigError, "backoff=-1"),
-        ({"concurrency": 0}, kafkalite.ConfigError, "concurrency=0"),
-        ({"concurrency": 2}, kafkalite.ConfigError, "needs an `async def` handler"),
-        ({"lifespan": lambda: None}, kafkalite.ConfigError, "the lifespan .* is a lambda"),
-        ({"until": "latest"}, kafkalite.ConfigError, "until='latest'"),
-        ({"dead_letter": "nowhere"}, kafkalite.UnknownTopicError, "nowhere"),
-        ({"dead_letter": "jobs"}, kafkalite.ConfigError, "the group itself reads"),
-        ({"on_error": "ignore"}, kafkalite.ConfigError, "use one of 'raise', 'skip', 'dead_letter'"),
+        ({"workers": 0}, ConfigError, "workers=0"),
+        ({"workers": True}, ConfigError, "workers=True"),
+        ({"retries": -1}, ConfigError, "retries=-1"),
+        ({"backoff": -1}, ConfigError, "backoff=-1"),
+        ({"concurrency": 0}, ConfigError, "concurrency=0"),
+        ({"concurrency": 2}, ConfigError, "needs an `async def` handler"),
+        ({"lifespan": lambda: None}, ConfigError, "the lifespan .* is a lambda"),
+        ({"until": "latest"}, ConfigError, "until='latest'"),
+        ({"dead_letter": "nowhere"}, UnknownTopicError, "nowhere"),
+        ({"dead_letter": "jobs"}, ConfigError, "the group itself reads"),
+        ({"on_error": "ignore"}, ConfigError, "use one of 'raise', 'skip', 'dead_letter'"),
     ],
 )
 def test_what_cannot_be_is_refused_before_a_process_is_started(
@@ -138,16 +139,16 @@ def test_what_cannot_be_is_refused_before_a_process_is_started(
 
 def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with store.consumer_group("g", "jobs") as group, pytest.raises(kafkalite.ConcurrentUseError, match="is entered"):
+    with store.consumer_group("g", "jobs") as group, pytest.raises(ConcurrentUseError, match="is entered"):
         group.run(handle)
-    with pytest.raises(kafkalite.ConfigError, match="enable_auto_commit=False"):
+    with pytest.raises(ConfigError, match="enable_auto_commit=False"):
         store.consumer_group("g", "jobs", enable_auto_commit=False).run(handle)
 
 
 def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     group = store.consumer_group("g", "jobs", on_assigned=lambda *_: None)
-    with pytest.raises(kafkalite.ConfigError, match="must be importable by name"):
+    with pytest.raises(ConfigError, match="must be importable by name"):
         group.run(handle)
 
 
@@ -158,5 +159,5 @@ def test_async_handlers_are_recognized_through_partials_and_objects() -> None:
 
 
 def test_a_run_to_the_end_does_not_wait_for_a_topic(store: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.UnknownTopicError, match="later"):
+    with pytest.raises(UnknownTopicError, match="later"):
         store.consumer_group("g", "later").run(handle, until="end")

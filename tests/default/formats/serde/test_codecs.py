@@ -10,7 +10,8 @@ from uuid import UUID
 import pydantic
 import pytest
 
-from kafkalite import ConfigError, DeserializationError, SerializationError, aio
+from kafkalite import aio
+from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde import optional, resolve, resolve_key
 from tests.default.aio.kit import in_loop
 from tests.default.formats.serde import models as m

@@ -13,7 +13,7 @@ from annotated_types import Len, Timezone, Unit
 from pydantic import UUID4, AfterValidator, AwareDatetime, BaseModel, Field, JsonValue, PositiveInt, RootModel
 from typing_extensions import TypeAliasType
 
-from kafkalite import ConfigError, DeserializationError, SerializationError
+from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde import json, resolve, resolve_key
 from tests.default.formats.serde.models import Cat, Dog, Empty, Fish, Item
 from tests.default.formats.serde.shapes import Box, Order

@@ -9,7 +9,14 @@ import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
-from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
+from kafkalite.errors import (
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    InvalidGroupIdError,
+    OffsetOutOfRangeError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
 from kafkalite.formats.records import control
 from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata
 from kafkalite.local.groups.admin import describe_group
@@ -92,11 +99,11 @@ def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalit
 
 
 def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Store) -> None:
-    with pytest.raises(kafkalite.OffsetOutOfRangeError, match="offsets 0 to 1"):
+    with pytest.raises(OffsetOutOfRangeError, match="offsets 0 to 1"):
         store.admin.alter_offsets("g", {ZERO: 1, ONE: 5})
-    with pytest.raises(kafkalite.UnknownTopicError):
+    with pytest.raises(UnknownTopicError):
         store.admin.alter_offsets("g", {ZERO: 1, TopicPartition("nowhere", 0): 0})
-    with pytest.raises(kafkalite.UnknownPartitionError):
+    with pytest.raises(UnknownPartitionError):
         store.admin.alter_offsets("g", {ZERO: 1, TopicPartition("t", 9): 0})
     assert store.admin.groups() == []
 
@@ -164,5 +171,5 @@ def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -
 
 def test_names_that_no_group_can_have_are_refused(store: kafkalite.Store) -> None:
     for call in (lambda: describe_group(engine_of(store), ""), lambda: store.admin.alter_offsets("x" * 250, {})):
-        with pytest.raises(kafkalite.InvalidGroupIdError):
+        with pytest.raises(InvalidGroupIdError):
             call()

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import ConfigError, DeserializationError, RecordTooLargeError, Topic, UnknownTopicError
+from kafkalite import Topic
+from kafkalite.errors import ConfigError, DeserializationError, RecordTooLargeError, UnknownTopicError
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import Store, next_offset
 

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kafkalite import ConfigError, TopicPartition
+from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError
 from kafkalite.local.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, Heartbeat, members_of_store
 from kafkalite.local.groups.member import Membership
 from kafkalite.storage.engine import Engine

@@ -12,9 +12,9 @@ from unittest.mock import patch
 
 import pytest
 
-from kafkalite import ClosedError, ConcurrentUseError, ConfigError, Topic, TopicPartition, UnknownTopicError
+from kafkalite import Topic, TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.errors import FencedMemberError
+from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, FencedMemberError, UnknownTopicError
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.step import Stepped

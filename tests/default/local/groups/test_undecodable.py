@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import DeserializationError, Topic
+from kafkalite import Topic
+from kafkalite.errors import DeserializationError
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, Store, next_offset, one
 

@@ -11,19 +11,16 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
+from kafkalite import Record, RecordBatch, Store, Topic
+from kafkalite.api.store import engine_of
+from kafkalite.errors import (
     ClosedError,
     ConfigError,
     DeserializationError,
     OffsetOutOfRangeError,
-    Record,
-    RecordBatch,
-    Store,
-    Topic,
     UnknownPartitionError,
     UnknownTopicError,
 )
-from kafkalite.api.store import engine_of
 from kafkalite.system import clock
 from tests.conftest import has
 

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import JSON, ConfigError, OffsetConflictError, Store, Topic, TopicSettingsError
+from kafkalite import JSON, OffsetConflictError, Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
+from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import checkpoint

@@ -5,16 +5,11 @@ from typing import Any
 
 import pytest
 
-from kafkalite import (
-    ConfigError,
-    DeserializationError,
-    Store,
-    Topic,
-)
+from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Exchange
 from kafkalite.common.operation import Append
-from kafkalite.errors import CorruptRecordError, UnknownTopicError
+from kafkalite.errors import ConfigError, CorruptRecordError, DeserializationError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.local.share_groups import member, state_machine

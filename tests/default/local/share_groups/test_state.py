@@ -4,14 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import (
-    ConfigError,
-    Store,
-    Topic,
-)
+from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.errors import CorruptRecordError, InvalidRecordStateError, StoreVersionError
+from kafkalite.errors import ConfigError, CorruptRecordError, InvalidRecordStateError, StoreVersionError
 from kafkalite.storage import index
 from kafkalite.storage.place import resolve
 from tests.conftest import OpenStore

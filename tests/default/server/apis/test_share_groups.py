@@ -13,6 +13,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
+from kafkalite.errors import GroupNotEmptyError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
 from kafkalite.formats.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
@@ -573,7 +574,7 @@ def test_a_group_has_one_type(store: kafkalite.Store, topic: Any, worker: Callab
     assert one.beat(0, "mails").error_code == GROUP_ID_NOT_FOUND  # it has offsets
     store.admin.delete_group("g")
     assert one.beat(0, "mails").error_code == 0
-    with pytest.raises(kafkalite.GroupNotEmptyError):
+    with pytest.raises(GroupNotEmptyError):
         store.admin.delete_group("g")
 
 

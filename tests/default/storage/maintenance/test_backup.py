@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError, StoreExistsError, StoreFailedError
 from kafkalite.storage import segment, superblock
 from kafkalite.system import disk
 from kafkalite.system.locks import is_free_within
@@ -170,7 +171,7 @@ def test_what_was_not_flushed_and_is_damaged_makes_no_backup(path: Path, tmp_pat
     durable = engine_of(store).index.positions().durable
     victims = [found for found in kit.frames_of(path) if found.position >= durable and found.length]
     kit.flip(path, victims[which].position + 50)
-    with pytest.raises(kafkalite.StoreFailedError, match="does not verify"):
+    with pytest.raises(StoreFailedError, match="does not verify"):
         store.backup(tmp_path / "copy.klite")
     assert not [name for name in entries(tmp_path) if name.startswith("copy")]
     kit.flip(path, victims[which].position + 50)
@@ -187,7 +188,7 @@ def test_a_store_whose_flush_failed_can_still_be_saved(path: Path, tmp_path: Pat
                 raise OSError(errno.EIO, "the disk is gone")
 
         disk.on_step = fail
-        with pytest.raises(kafkalite.StoreFailedError):
+        with pytest.raises(StoreFailedError):
             store.topic("t").append(b"not acknowledged", partition=1)
     assert fault.steps == []
     store.backup(tmp_path / "copy.klite")
@@ -205,7 +206,7 @@ def test_a_damaged_segment_that_is_too_short_is_named(tmp_path: Path) -> None:
     first = tmp_path / "store" / f"{1:020d}.segment"
     os.truncate(first, 8192)
     with kafkalite.connect(tmp_path / "store") as store:
-        with pytest.raises(kafkalite.CorruptRecordError, match="segment 1 "):
+        with pytest.raises(CorruptRecordError, match="segment 1 "):
             store.backup(tmp_path / "copy")
         assert entries(tmp_path) == {"store"}
         assert not store.check().ok
@@ -224,7 +225,7 @@ def test_a_target_that_comes_to_be_meanwhile_is_left_alone(tmp_path: Path, is_di
                 with kafkalite.connect(target) as other:
                     other.topic("theirs")
 
-        with pytest.raises(kafkalite.StoreExistsError):
+        with pytest.raises(StoreExistsError):
             store.backup(target, progress=create)
         assert store.check().ok
     with kafkalite.connect(target, create=False) as other:
@@ -245,7 +246,7 @@ def test_a_target_that_comes_to_be_at_the_very_last_step_is_left_alone(tmp_path:
                 kafkalite.connect(target).close()
 
         disk.on_step = create
-        with pytest.raises(kafkalite.StoreExistsError, match="was created during"):
+        with pytest.raises(StoreExistsError, match="was created during"):
             store.backup(target)
         assert store.check().ok
     with kafkalite.connect(target, create=False) as other:
@@ -273,7 +274,7 @@ def test_a_directory_of_that_name_with_something_else_in_it_is_left_alone(tmp_pa
     other = tmp_path / "copy-unfinished" / "store of mine"
     other.mkdir(parents=True)
     with filled(tmp_path / "s.klite") as store:
-        with pytest.raises(kafkalite.StoreExistsError, match="contains other files"):
+        with pytest.raises(StoreExistsError, match="contains other files"):
             store.backup(tmp_path / "copy")
         assert entries(tmp_path / "copy-unfinished") == {"store of mine"}
         assert not (tmp_path / "copy").exists()

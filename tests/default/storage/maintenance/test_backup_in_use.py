@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import ClosedError, ConfigError, NotAStoreError, StoreExistsError
 
 
 def test_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
@@ -105,7 +106,7 @@ def test_an_existing_target_is_refused_and_left_alone(tmp_path: Path, kind: str)
             target = store.path.with_name("s.klite-index") if "index" in kind else store.path
         before = target.read_bytes() if target.is_file() else None
         begun: list[object] = []
-        with pytest.raises(kafkalite.StoreExistsError, match="never overwrites anything") as raised:
+        with pytest.raises(StoreExistsError, match="never overwrites anything") as raised:
             store.backup(target, progress=lambda done, total: begun.append(done))
         assert begun == []
         assert isinstance(raised.value, FileExistsError)
@@ -127,7 +128,7 @@ def test_a_link_to_nowhere_is_followed_as_connect_does(tmp_path: Path) -> None:
 @pytest.mark.parametrize("target", ["", ":memory:", "kafka://host:9092"])
 def test_what_is_no_path_is_refused(tmp_path: Path, target: str) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        with pytest.raises(kafkalite.ConfigError, match="a backup cannot go to"):
+        with pytest.raises(ConfigError, match="a backup cannot go to"):
             store.backup(target)
         assert store.check().ok
 
@@ -135,7 +136,7 @@ def test_what_is_no_path_is_refused(tmp_path: Path, target: str) -> None:
 def test_a_target_below_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        with pytest.raises(kafkalite.NotAStoreError):
+        with pytest.raises(NotAStoreError):
             store.backup(tmp_path / "file" / "copy.klite")
         assert store.check().ok
 
@@ -179,7 +180,7 @@ def test_who_is_told_of_the_progress_may_end_it(tmp_path: Path) -> None:
 def test_a_closed_store_has_none(tmp_path: Path) -> None:
     store = kafkalite.connect(tmp_path / "s.klite")
     store.close()
-    with pytest.raises(kafkalite.ClosedError):
+    with pytest.raises(ClosedError):
         store.backup(tmp_path / "copy.klite")
     assert not list(tmp_path.glob("copy*"))
     with kafkalite.connect(tmp_path / "s.klite") as store:

@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
+from kafkalite.errors import NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
 from kafkalite.storage import catalog, index, recovery, segment, superblock
@@ -245,10 +246,10 @@ def test_damage_in_an_open_store_is_located_by_topic_and_offset(path: Path) -> N
 @pytest.mark.parametrize("content", [b"", b"a text\n" * 3000])
 def test_what_is_no_store_cannot_be_checked(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "notes.txt"
-    with pytest.raises(kafkalite.StoreNotFoundError):
+    with pytest.raises(StoreNotFoundError):
         kafkalite.check(file)
     file.write_bytes(content)
-    with pytest.raises((kafkalite.NotAStoreError, kafkalite.StoreNotFoundError)):
+    with pytest.raises((NotAStoreError, StoreNotFoundError)):
         kafkalite.check(file)
     assert file.read_bytes() == content
 

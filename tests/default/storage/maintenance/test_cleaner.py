@@ -10,9 +10,8 @@ from unittest.mock import patch
 import pytest
 
 import kafkalite
-from kafkalite import OffsetOutOfRangeError
 from kafkalite.api.store import engine_of
-from kafkalite.errors import StoreBusyError, StoreFullError
+from kafkalite.errors import OffsetOutOfRangeError, StoreBusyError, StoreFullError
 from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.storage import index, segment
 from kafkalite.storage.index import BatchRow

@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import compression, control, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2
@@ -298,7 +299,7 @@ def test_a_batch_that_cannot_be_decoded_stays_and_others_are_compacted(path: Pat
         for _ in range(2):
             assert cleaner_of(engine_of(store)).clean().problems == ()
         records, values = iter(topic.read()), []
-        with pytest.raises(kafkalite.CorruptRecordError, match="at offset 2"):
+        with pytest.raises(CorruptRecordError, match="at offset 2"):
             values.extend(record.value for record in records)
         values.extend(record.value for record in records)
         assert values == [b"5"]

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import InvalidPartitionsError, Store, TopicSettingsError
+from kafkalite import Store
 from kafkalite.api.store import engine_of
+from kafkalite.errors import InvalidPartitionsError, TopicSettingsError
 from kafkalite.storage import index, key_index
 from kafkalite.storage.maintenance import check
 from kafkalite.storage.maintenance.key_rows import delete_stale
@@ -88,7 +89,7 @@ def test_a_topic_with_an_index_gets_no_more_partitions_unless_it_is_empty(store:
     topic.append(b"x", key=b"a")
     with pytest.raises(InvalidPartitionsError, match="has a key index"):
         topic.alter(partitions=3)
-    with pytest.raises(kafkalite.TopicSettingsError, match="has 2 partitions"):
+    with pytest.raises(TopicSettingsError, match="has 2 partitions"):
         store.topic("t", partitions=3)
 
 

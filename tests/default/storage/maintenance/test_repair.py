@@ -8,15 +8,22 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import NotAStoreError, RepairReport, StoreBusyError, StoreNotFoundError
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.errors import StoreLocationError
+from kafkalite.errors import (
+    CorruptRecordError,
+    NotAStoreError,
+    StoreBusyError,
+    StoreLocationError,
+    StoreNotFoundError,
+    StorePermissionError,
+)
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage import index, segment, superblock
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.maintenance import repair as repair_module
+from kafkalite.storage.maintenance.repair import RepairReport
 from kafkalite.storage.maintenance.salvage import Damage, Lost
 from kafkalite.storage.maintenance.segment_space import _rewrite
 from kafkalite.storage.place import resolve
@@ -215,7 +222,7 @@ def test_the_original_is_kept_with_its_index_and_can_still_be_read(path: Path) -
     assert kept == files
     with kafkalite.connect(report.kept, create=False) as store:
         assert store.topic("t").read(1).__next__().value == b"1"
-        with pytest.raises(kafkalite.CorruptRecordError):
+        with pytest.raises(CorruptRecordError):
             list(store.topic("t").read(0))
     assert_sound(path)
 
@@ -503,7 +510,7 @@ def test_where_it_cannot_be_renamed_the_store_stays_as_it_is(path: Path, monkeyp
         raise PermissionError(errno.EACCES, "another program has it open")
 
     monkeypatch.setattr(disk, "rename_new", refuse)
-    with pytest.raises(kafkalite.StorePermissionError, match="another program has it open"):
+    with pytest.raises(StorePermissionError, match="another program has it open"):
         kafkalite.repair(path)
     assert image(path) == before
     assert [file.name for file in path.parent.iterdir() if "replacing" in file.name or "damaged" in file.name] == []

@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 import pytest
 
 import kafkalite
-from kafkalite import NotAStoreError, RepairReport
+from kafkalite.errors import NotAStoreError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records.envelope import parse
 from kafkalite.storage import frame, recovery, segment, superblock
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.maintenance import salvage
+from kafkalite.storage.maintenance.repair import RepairReport
 from kafkalite.storage.maintenance.salvage import Lost
 from tests.default.storage.kit import LOG, copy, frames_of, journal_of, state_of, where
 from tests.kit import independent_reader, small_store

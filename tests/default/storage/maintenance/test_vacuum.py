@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import CorruptRecordError, StoreBusyError
 from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before

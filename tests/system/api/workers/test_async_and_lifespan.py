@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.workers import pool
+from kafkalite.errors import WorkerError
 from tests.default.api.workers.test_pool import fill, store
 from tests.kit.manual_clock import until
 from tests.system.api.workers import scripted_handlers as handlers
@@ -61,7 +62,7 @@ def test_an_awaitable_from_a_plain_function_stops_the_pool_and_keeps_the_record(
     store: kafkalite.Store, is_queue: bool
 ) -> None:
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.WorkerError, match="returned an awaitable for 'jobs', partition 0, offset 0"):
+    with pytest.raises(WorkerError, match="returned an awaitable for 'jobs', partition 0, offset 0"):
         run(store, handlers.returns_a_coroutine, is_queue=is_queue, attempts=1)
     run(store, handlers.concurrent, is_queue=is_queue, attempts=1)
     assert (values("handled"), letters(store)) == (["a"], {})
@@ -107,7 +108,7 @@ def test_handlers_use_the_store_that_the_lifespan_opened(
 )
 def test_a_failing_lifespan_stops_the_pool(store: kafkalite.Store, handler: Any, lifespan: Any, why: str) -> None:
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.WorkerError, match=why):
+    with pytest.raises(WorkerError, match=why):
         run(store, handler, is_queue=False, lifespan=lifespan)
     assert len(values("opened")) <= 1
     assert letters(store) == {}

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.workers import pool
+from kafkalite.errors import WorkerError
 from tests.default.api.workers.test_pool import fill, store
 from tests.system.api.workers import scripted_handlers as handlers
 from tests.system.api.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
@@ -57,7 +58,7 @@ def test_a_stop_interrupts_the_startup(store: kafkalite.Store, handler: Any, lif
 
 def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
     fill(store, [b"hang"])
-    with pytest.raises(kafkalite.WorkerError, match="background task of a worker's lifespan failed: ConnectionError"):
+    with pytest.raises(WorkerError, match="background task of a worker's lifespan failed: ConnectionError"):
         run(store, handlers.concurrent, is_queue=False, lifespan=handlers.failing_background)
     assert letters(store) == {}
 
@@ -83,7 +84,7 @@ def test_a_job_queue_continues_with_a_recreated_topic(store: kafkalite.Store, ca
 
 def test_the_main_module_is_not_blamed_after_its_import(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with pytest.raises(kafkalite.WorkerError, match=r"See its output for the reason$"):
+    with pytest.raises(WorkerError, match=r"See its output for the reason$"):
         run(store, handlers.blocking, is_queue=False, begin=functools.partial(os._exit, 7))
 
 

@@ -20,7 +20,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.api.workers import pool
 from kafkalite.api.workers.pool import Status
-from kafkalite.errors import StoreBusyError, WorkerError
+from kafkalite.errors import ConfigError, StoreBusyError, WorkerError
 from kafkalite.local.groups.admin import describe_group
 from tests.default.api.workers.test_pool import fill, store
 from tests.kit.manual_clock import until
@@ -249,7 +249,7 @@ def test_the_last_failure_shows_the_line_of_the_handler(
 def test_a_pool_refuses_a_dead_letter_topic_that_is_too_small(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     store.topic("small", max_message_bytes=64)
-    with pytest.raises(kafkalite.ConfigError, match="max_message_bytes=64"):
+    with pytest.raises(ConfigError, match="max_message_bytes=64"):
         store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0, dead_letter="small")
 
 

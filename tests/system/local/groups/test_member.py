@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite import (
-    ForkedError,
-)
 from kafkalite.api.store import engine_of
+from kafkalite.errors import ForkedError
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, filled, offsets, outside
 from tests.kit.internals import membership

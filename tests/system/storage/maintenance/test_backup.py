@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import StoreBusyError, StoreFailedError
 from kafkalite.system import disk
 from tests.default.storage import kit
 from tests.default.storage.maintenance.test_backup import entries, filled, prove, remove, target, target_layout
@@ -30,7 +31,7 @@ def test_a_full_disk_is_said_and_leaves_nothing(path: Path, tmp_path: Path) -> N
         with kafkalite.connect(path) as store:
             resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
             try:
-                with pytest.raises((kafkalite.StoreFullError, kafkalite.StoreFailedError)) as raised:
+                with pytest.raises((kafkalite.StoreFullError, StoreFailedError)) as raised:
                     store.backup(tmp_path / "copy.klite")
             finally:
                 resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
@@ -87,7 +88,7 @@ def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
     try:
         child.wait_for("paused")
         with kafkalite.connect(tmp_path / "s.klite") as store:
-            with pytest.raises(kafkalite.StoreBusyError, match="in progress"):
+            with pytest.raises(StoreBusyError, match="in progress"):
                 store.backup(target)
             store.backup(tmp_path / "another.klite")
             child.say("continue")

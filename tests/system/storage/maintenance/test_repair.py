@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import StoreBusyError
+from kafkalite.errors import StoreBusyError
 from kafkalite.storage import replacement
 from kafkalite.system import disk
 from tests.default.storage.kit import (
