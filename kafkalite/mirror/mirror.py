@@ -68,6 +68,9 @@ class Status(NamedTuple):
 class Mirror:
     """Copies topics and their group offsets from one store to another, while both are in use.
 
+    Records are copied exactly once. The progress is stored in the target, so a new mirror resumes where the last one
+    stopped. Neither store is opened until `run` is called.
+
     Args:
         source: The path or URL to copy from, as for `kafkalite.connect`.
         target: The path or URL to copy to. A missing store is created with the source's permissions.

@@ -44,6 +44,10 @@ class Registry:
         insecure: Allow remote clients without users and TLS, as in `kafkalite.serve`.
         super_users: The users that ACLs do not restrict, as in `kafkalite.serve` (Kafka's `super.users`).
 
+    Attributes:
+        host: The address that it listens on.
+        port: The port that it listens on, also if 0 was passed.
+
     Raises:
         ConfigError: The address or the TLS settings are invalid or unsafe.
         OSError: The address is in use.

@@ -63,6 +63,7 @@ class QueryRunner:
             KafkaliteError: The error of a query that failed, typically a `QueryError` that names a record. With
                 `until="end"`, it is raised after the other queries have caught up; otherwise only if all have failed.
             ConfigError: `until` is invalid.
+            StorePermissionError: The store is read-only.
         """
         if until not in ("end", None):
             raise ConfigError(f'until={until!r} is not valid: pass "end" or None')

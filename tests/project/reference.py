@@ -5,10 +5,12 @@ that output, and rewrites them with REWRITE=1. Tables, signatures and numbers al
 """
 
 import ast
+import importlib
 import inspect
 import re
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pkgutil import resolve_name
 from typing import Any, NamedTuple
 
@@ -98,7 +100,7 @@ class Limit(NamedTuple):
 
 LIMITS = (
     Limit(
-        "partitions per topic", "kafkalite.storage.catalog:MAX_PARTITIONS", "",
+        "partitions per topic", "kafkalite.common.topic_state:MAX_PARTITIONS", "",
         "`ConfigError`",
     ),
     Limit(
@@ -521,7 +523,8 @@ def api_page() -> str:
 {GENERATED}
 The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). A report,
 which an operation returns, is imported from the module in its heading. Everything else in internal modules, such as
-`kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have their own pages.
+`kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have their own pages,
+as do [`QueryRunner`](query-runner.md), [`Registry`](registry.md) and [`Mirror`](mirror.md), which are public too.
 `timeout=` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds."""
     ]
     for title, wanted in sections:
@@ -533,6 +536,13 @@ which an operation returns, is imported from the module in its heading. Everythi
         "[test an application](../how-to/testing.md)."
     )
     return "\n\n".join(part.rstrip("\n") for part in parts) + "\n"
+
+
+def package_page(title: str, name: str, introduction: str) -> str:
+    """Return the page of an optional package. Its classes are constructed by the user, so it shows how."""
+    package = importlib.import_module(name)
+    classes = [_class(one, getattr(package, one), name, shows_constructor=True) for one in package.__all__]
+    return "\n".join([f"# {title}\n\n{GENERATED}\n{introduction}\n\n## {name}\n", *classes])
 
 
 def asyncio_page() -> str:
@@ -602,8 +612,12 @@ def _members(value: type) -> dict[str, list[Any]]:
     return {key: found for key, found in nodes.items() if not key.startswith("_")}
 
 
-def _class(name: str, value: type, module: str = "kafkalite") -> str:
+def _class(name: str, value: type, module: str = "kafkalite", *, shows_constructor: bool = False) -> str:
     parts = [f"### {module}.{name}\n", f"{_docstring(value)}\n"]
+    if shows_constructor and "__init__" in vars(value):
+        constructor = _definition(vars(value)["__init__"])
+        constructor.returns = None
+        parts.insert(1, f"```py\n{_signature(name, constructor)}\n```\n")
     nodes = _members(value)
     fields = [(key, found[-1]) for key, found in nodes.items() if isinstance(found[-1], ast.AnnAssign)]
     if fields:
@@ -693,5 +707,17 @@ PAGES = {
     "commands.md": commands_page,
     "errors.md": errors_page,
     "limits.md": limits_page,
+    "mirror.md": partial(
+        package_page, "Mirror API", "kafkalite.mirror",
+        "The Python API behind `kafkalite mirror`. See the [guide](../how-to/move-to-kafka.md).",
+    ),
+    "query-runner.md": partial(
+        package_page, "Query runner API", "kafkalite.sql",
+        "Requires the [`sql` extra](../installation.md#extras). See [streaming SQL](../how-to/streaming-sql.md).",
+    ),
+    "registry.md": partial(
+        package_page, "Schema registry API", "kafkalite.registry",
+        "Requires the [`registry` extra](../installation.md#extras). See the [guide](../how-to/schema-registry.md).",
+    ),
     "settings.md": settings_page,
-}
+}  # fmt: skip
