@@ -470,33 +470,50 @@ class ShareMember(Protocol):
 # The backend
 
 
-class Topics(Protocol):
-    """The catalog of topics, and their offsets. Methods raise `UnknownTopicError` for a topic that was deleted."""
+def idempotent(method: T) -> T:
+    """Mark a method that a client may send to a server again if the response was lost."""
+    vars(method)["is_idempotent"] = True
+    return method
 
+
+class Topics(Protocol):
+    """The catalog of topics, and their offsets. Methods raise `UnknownTopicError` for a topic that was deleted.
+
+    The client of a kafkalite server sends a method of this protocol, or of `Admin`, by its name and annotations, unless
+    it has an implementation of its own. The server needs a row for it in `server.apis.admin`.
+    """
+
+    @idempotent
     def names(self) -> list[str]:
         """Return all topics except internal ones, sorted."""
 
+    @idempotent
     def get(self, name: str) -> TopicState:
         """Return a topic's current state."""
 
+    @idempotent
     def current(self, topic: TopicState) -> TopicState:
         """Update a topic's state in place, and return it."""
 
     def recent(self, topic: TopicState) -> TopicState:
         """Like `current`, but a remote backend refreshes only periodically, as a Kafka producer does."""
 
+    @idempotent
     def settings(self, topic: TopicState) -> dict[str, Any]:
         """Return the current settings. A state may have defaults for those that the user is not authorized to see."""
 
+    @idempotent
     def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
         """Return the current settings with their defaults and descriptions, in any order."""
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         """Refuse topic settings that need a feature which this backend lacks."""
 
+    @idempotent
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic, or return the one that another client has just created."""
 
+    @idempotent
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
         """Set the number of partitions of an empty topic that was created without one, if the backend records that."""
 
@@ -518,9 +535,11 @@ class Topics(Protocol):
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """Return the first offset of each partition with this timestamp or a later one, or else its end."""
 
+    @idempotent
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
         """Return the next rows of scheduled records after a key, as `storage.delayed` defines them; none at the end."""
 
+    @idempotent
     def scheduled_count(self, topic: TopicState) -> int:
         """Return the number of scheduled records."""
 
@@ -538,8 +557,9 @@ class AccessPolicy(NamedTuple):
 class RemoteAccess(Protocol):
     """The users and ACLs of a kafkalite server, for a service that applies them to its own clients."""
 
-    def policy(self, known: AccessPolicy | None) -> AccessPolicy:
-        """Return the leader's current policy, which is `known` itself if nothing has changed."""
+    @idempotent
+    def policy(self, known_epoch: int = -1) -> AccessPolicy:
+        """Return the leader's current policy. If its epoch is `known_epoch`, the ACLs are omitted and empty."""
 
     def is_password(self, name: str, password: str) -> bool:
         """Return whether the leader accepts this login. The password is not sent."""
@@ -551,6 +571,7 @@ class Admin(Protocol):
     def cluster_id(self) -> str:
         """Return the cluster id, without blocking."""
 
+    @idempotent
     def settings(self, *, may_block: bool = True) -> dict[str, Any]:
         """Return the store's settings. Unless it may block, a remote backend returns the last ones that it saw."""
 
@@ -563,12 +584,18 @@ class Admin(Protocol):
     def remote_access(self) -> RemoteAccess | None:
         """Return None for a local store, whose engine has the users and ACLs. Apache Kafka refuses this."""
 
+    @idempotent
     def alter(self, settings: Mapping[str, Any]) -> None: ...
+    @idempotent
     def flush(self, timeout: float | None) -> None: ...
     def ping(self) -> None: ...
+    @idempotent
     def stats(self) -> "Stats": ...
+    @idempotent
     def brokers(self) -> list[BrokerInfo]: ...
+    @idempotent
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]": ...
+    @idempotent
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...
     def group_settings(self, group_id: str) -> dict[str, Any]: ...
@@ -580,6 +607,7 @@ class Admin(Protocol):
     def acls(self) -> list[Acl]: ...
     def add_acls(self, acls: Sequence[Acl]) -> None: ...
     def delete_acls(self, acls: Sequence[Acl]) -> None: ...
+    @idempotent
     def clear_acls(self) -> None: ...
 
 

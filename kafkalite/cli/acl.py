@@ -171,7 +171,7 @@ def _is_restricted(opened: Store) -> bool | None:
         access = remote_access_of(opened)
     except UnsupportedError:
         return None
-    return is_restricted(engine_of(opened)) if access is None else access.policy(None).acls is not None
+    return is_restricted(engine_of(opened)) if access is None else access.policy().acls is not None
 
 
 def _resources(

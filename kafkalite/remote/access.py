@@ -3,11 +3,10 @@
 import contextlib
 from typing import Final
 
-from kafkalite.backend import AccessPolicy
+from kafkalite.backend import AccessPolicy, RemoteAccess
 from kafkalite.common.credentials import MECHANISMS, check_password, check_user_name
 from kafkalite.errors import AuthenticationError, ConfigError
-from kafkalite.formats.schemas.apis.admin import ADMIN, Action, AdminRequest
-from kafkalite.model import Acl
+from kafkalite.remote import extensions
 from kafkalite.remote.connection import Connection, Retries
 
 LOGIN_SECONDS: Final = 15.0
@@ -19,13 +18,8 @@ class ServerAccess:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def policy(self, known: AccessPolicy | None) -> AccessPolicy:
-        request = AdminRequest(action=Action.DESCRIBE_ACCESS, known_epoch=-1 if known is None else known.epoch)
-        found = self._connection.call(ADMIN, request).access
-        if found is None and known is not None:
-            return known
-        acls = None if found.acls is None else [Acl(**vars(one)) for one in found.acls]
-        return AccessPolicy(found.epoch, found.requires_login, acls)
+    def policy(self, known_epoch: int = -1) -> AccessPolicy:
+        return extensions.call(self._connection, RemoteAccess.policy, known_epoch)
 
     def is_password(self, name: str, password: str) -> bool:
         try:

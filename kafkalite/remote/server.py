@@ -1,24 +1,28 @@
-"""Topics and administration on a kafkalite server: the extension APIs, and Kafka's own where those are enough."""
+"""Topics and administration on a kafkalite server: the extension APIs, and Kafka's own where those are enough.
+
+A method of `Topics` or `Admin` that is not implemented here is sent to the server as it is (`extensions.call`).
+"""
 
 import contextlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
+from kafkalite.backend import Admin, Topics
 from kafkalite.common.topic_state import TopicState
-from kafkalite.config import describe_topic
-from kafkalite.errors import StorePermissionError, UnsupportedError
+from kafkalite.errors import StorePermissionError
 from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
 )
-from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
+from kafkalite.model import Acl, GroupInfo
 from kafkalite.remote import extensions
 from kafkalite.remote.access import ServerAccess
 from kafkalite.remote.admin import KafkaAdmin
-from kafkalite.remote.connection import Connection
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection
 from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
 from kafkalite.remote.topics import KafkaTopics, TopicStates
-from kafkalite.stats import PartitionStats, Stats
+from kafkalite.stats import PartitionStats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -26,6 +30,12 @@ METADATA_SECONDS: Final = 5.0
 """The age at which a producer looks up a topic again. The server refuses keys that an old state has routed wrongly."""
 LEAVE_EPOCH: Final = -1
 LEAVE_SECONDS: Final = 1.0
+MAX_CHANGE_SECONDS: Final = 24 * 3600.0
+"""How long the server may work on a change that reads a whole topic."""
+
+
+def _forwarded(method: Callable[..., Any], connection: Connection) -> Callable[..., Any]:
+    return lambda *arguments, **keywords: extensions.call(connection, method, *arguments, keywords=keywords)
 
 
 class ServerTopics:
@@ -36,14 +46,11 @@ class ServerTopics:
         self._states = TopicStates(METADATA_SECONDS)
         self._kafka = kafka
 
-    def names(self) -> list[str]:
-        try:
-            return extensions.topic_names(self._connection)
-        except UnsupportedError:  # an older server
-            return self._kafka.names()
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Topics, name), self._connection)
 
     def get(self, name: str) -> TopicState:
-        return self._states.keep(extensions.topic(self._connection, name))
+        return self._states.keep(extensions.call(self._connection, Topics.get, name))
 
     def current(self, topic: TopicState) -> TopicState:
         extensions.refresh(self._connection, topic).epoch = int(clock.monotonic())
@@ -53,23 +60,25 @@ class ServerTopics:
         return self.current(topic) if self._states.is_old(topic) else topic
 
     def settings(self, topic: TopicState) -> dict[str, Any]:
-        return dict(extensions.refresh(self._connection, topic, all_settings=True).settings)
-
-    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
-        return describe_topic(extensions.refresh(self._connection, topic, all_settings=True).overrides)
+        return extensions.known_settings("topic", extensions.call(self._connection, Topics.settings, topic))
 
     def validate(self, settings: Mapping[str, Any]) -> None:
         """The server supports every setting."""
 
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
-        return self._states.keep(extensions.create_topic(self._connection, name, partitions, settings))
+        return self._states.keep(extensions.call(self._connection, Topics.create, name, partitions, settings))
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
         if topic.is_unchosen:
-            extensions.choose_partitions(self._connection, topic, partitions)
+            extensions.call(self._connection, Topics.choose_partitions, topic, partitions)
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
-        extensions.alter_topic(self._connection, topic, settings, partitions)
+        alter = partial(extensions.call, self._connection, Topics.alter, topic, settings, partitions)
+        if settings.get("key_index"):
+            self.current(topic)  # fails in time if the server is down
+            alter(timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS)
+        else:
+            alter(is_idempotent=partitions is None)
 
     def delete(self, name: str) -> None:
         self._kafka.delete(name)
@@ -95,12 +104,6 @@ class ServerTopics:
         found = list_offsets(self._connection, topic.name, partitions, max(0, timestamp_ms))
         return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
-    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
-        return extensions.scheduled(self._connection, topic, after)
-
-    def scheduled_count(self, topic: TopicState) -> int:
-        return extensions.scheduled_count(self._connection, topic)
-
 
 class ServerAdmin:
     """The `Admin` of a kafkalite server."""
@@ -110,12 +113,15 @@ class ServerAdmin:
         self._kafka = kafka
         self._settings: dict[str, Any] | None = None
 
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Admin, name), self._connection)
+
     def cluster_id(self) -> str:
         return self._kafka.cluster_id()
 
     def settings(self, *, may_block: bool = True) -> dict[str, Any]:
         if may_block:
-            self._settings = extensions.store_settings(self._connection)
+            self._settings = extensions.known_settings("store", extensions.call(self._connection, Admin.settings))
         if self._settings is None:
             raise StorePermissionError(
                 "this user may not see the store's settings: allow DESCRIBE_CONFIGS on the CLUSTER"
@@ -123,23 +129,18 @@ class ServerAdmin:
         return dict(self._settings)
 
     def alter(self, settings: Mapping[str, Any]) -> None:
-        extensions.alter_store(self._connection, settings)
+        extensions.call(self._connection, Admin.alter, settings)
+        self._connection.leader = None  # its limits may have changed
         self._settings = self._settings and self._settings | dict(settings)
 
     def flush(self, timeout: float | None) -> None:
-        extensions.flush(self._connection, timeout)
+        extensions.call(self._connection, Admin.flush, None, timeout=timeout)
 
     def ping(self) -> None:
         self._kafka.ping()
 
-    def stats(self) -> Stats:
-        return extensions.stats(self._connection)
-
-    def brokers(self) -> list[BrokerInfo]:
-        return extensions.brokers(self._connection) or self._kafka.brokers()
-
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
-        return extensions.partition_stats(self._connection, names)
+        return extensions.call(self._connection, Admin.partition_stats, names, silence=DEFAULT_TIMEOUT)
 
     def remote_access(self) -> ServerAccess:
         return ServerAccess(self._connection)
@@ -147,19 +148,14 @@ class ServerAdmin:
     # Groups
 
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
-        return extensions.groups(self._connection, group_ids)
-
-    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        extensions.alter_offsets(self._connection, group_id, offsets)
+        found = {one.group_id: one for one in extensions.call(self._connection, Admin.groups, group_ids)}
+        return [found[group_id] for group_id in group_ids or found]  # the server describes each group once
 
     def group_settings(self, group_id: str) -> dict[str, Any]:
         return self._kafka.group_settings(group_id)
 
     def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
         self._kafka.alter_group(group_id, changes)
-
-    def delete_group(self, group_id: str) -> None:
-        extensions.delete_group(self._connection, group_id)
 
     def renew_members(self, member_ids: Collection[str]) -> None:
         self._kafka.renew_members(member_ids)
@@ -191,6 +187,3 @@ class ServerAdmin:
 
     def delete_acls(self, acls: Sequence[Acl]) -> None:
         self._kafka.delete_acls(acls)
-
-    def clear_acls(self) -> None:
-        extensions.clear_acls(self._connection)

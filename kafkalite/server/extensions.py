@@ -59,6 +59,11 @@ def failure_of(error: KafkaliteError, call: Call) -> Failure:
 def authorized_topic(call: Call, name: str, topic_id: bytes, operation: AclOperation | None = None) -> TopicState:
     """Return a topic if the client is authorized, and if it still has the id that the client knows."""
     call.check("TOPIC", name, operation)
+    return identified_topic(call, name, topic_id)
+
+
+def identified_topic(call: Call, name: str, topic_id: bytes) -> TopicState:
+    """Return a topic if it still has the id that the client knows. The caller has checked the permission."""
     topic = call.broker.topics.find(name)
     if topic_id not in (NO_UUID, topic.topic_id):
         raise UnknownTopicError(f"topic {name!r} was deleted and created again: get it again with store.topic()")

@@ -53,7 +53,7 @@ class _RemoteGate:
     def __init__(self, access: RemoteAccess, super_users: str) -> None:
         self._access = access
         self._super_users = parse_super_users(super_users)
-        policy = access.policy(None)
+        policy = access.policy()
         self._had_users = policy.requires_login
         self._known = policy, Rules(policy.epoch, policy.acls, self._super_users)
 
@@ -64,10 +64,10 @@ class _RemoteGate:
 
     def rules(self) -> Rules:
         known, rules = self._known
-        policy = self._access.policy(known)
+        policy = self._access.policy(known.epoch)
         if policy.requires_login:
             self._had_users = True
-        if policy is not known:
+        if policy.epoch != known.epoch:
             rules = Rules(policy.epoch, policy.acls, self._super_users)
             self._known = policy, rules
         return rules

@@ -23,11 +23,11 @@ PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
     "errors version",
-    "model log",
+    "model log stats",
     "config",
     "formats",
     "system",
-    "common stats",
+    "common",
     "backend",
     "storage remote",
     "local",
@@ -76,6 +76,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
         "formats.decoded": "writes decoded values as JSON",
         "formats.tables": "infers fields, and decodes those that a query needs",
+        "common.signatures": "the typed arguments and results of the Admin API",
         "sql": "the definitions, checkpoints and state of persistent queries",
         "console": "validates requests, and formats JSON without changing its numbers",
     },

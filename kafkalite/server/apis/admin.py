@@ -1,262 +1,258 @@
-"""Admin, version 0. Each action needs the permissions of the closest Kafka API, and calls the store's public method."""
+"""Admin, version 0: calls a method of the backend protocols on the leader.
+
+Only the methods in `METHODS` can be called. Each needs the permissions of the closest Kafka API. Decoding checks only
+the types and sizes of arguments, so a handler validates their values, usually by calling the store's public method.
+"""
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.aio.threads import CHORES, READS, SCANS
+from kafkalite.api.topic import Topic
+from kafkalite.backend import AccessPolicy, Admin, RemoteAccess, Topics
 from kafkalite.common.scheduled import SUFFIX
+from kafkalite.common.signatures import TopicDescription, TopicReference, signature_of
 from kafkalite.common.topic_state import TopicState, check_name
-from kafkalite.errors import (
-    UnknownTopicError,
-    UnsupportedError,
-)
-from kafkalite.formats.schemas.apis.admin import (
-    ADMIN,
-    MAX_ITEMS,
-    AccessDescription,
-    AclDescription,
-    Action,
-    AdminRequest,
-    AdminResponse,
-    Extent,
-    GroupDescription,
-    Layout,
-    MemberDescription,
-    PartitionName,
-    PartitionProgress,
-    ScheduledRow,
-    Setting,
-    TopicDescription,
-)
+from kafkalite.config import KIB
+from kafkalite.errors import UnknownTopicError, UnsupportedError
+from kafkalite.formats.schemas.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
 from kafkalite.formats.schemas.extension import Failure
 from kafkalite.local.groups.admin import list_groups
-from kafkalite.model import GroupInfo, TopicPartition
+from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.extensions import authorized_topic, on_leader
-from kafkalite.server.limits import Limits
-from kafkalite.server.topics import PartitionBudget, check_count
+from kafkalite.server.extensions import identified_topic, on_leader
+from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.topics import MAX_QUOTED, PartitionBudget, check_count
+from kafkalite.stats import PartitionStats
 from kafkalite.storage import delayed
 from kafkalite.storage.acls import read_acls, restriction
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.users import first_credentials
+from kafkalite.system.network import host_and_port
 
 _PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]
 
 
+class Method(NamedTuple):
+    """How the server runs a protocol method. Both functions take the `Call`, and then the method's arguments."""
+
+    declaration: Callable[..., object]
+    authorize: Callable[..., None]
+    """Raises `RefusalError` unless the client is authorized. It gets a topic as a `TopicReference`."""
+    pool: str
+    handler: Callable[..., object]
+    """Returns the method's result. It gets a topic as a `TopicState`."""
+
+
 async def admin(request: AdminRequest, call: Call) -> AdminResponse:
-    """Run one action."""
-    action, pool = _ACTIONS.get(request.action, (_refuse, READS))
-    response = await on_leader(call, lambda: action(request, call) or AdminResponse(), pool)
-    return AdminResponse(failure=response) if isinstance(response, Failure) else response
+    """Run one method."""
+    method = METHODS.get(request.method)
+    result = await on_leader(call, lambda: _run(method, request, call), READS if method is None else method.pool)
+    return AdminResponse(failure=result) if isinstance(result, Failure) else AdminResponse(result=result)
 
 
-def _refuse(request: AdminRequest, _call: Call) -> None:
-    raise UnsupportedError(f"this server does not have the action {request.action} of the Admin API: upgrade it")
+def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
+    if method is None:
+        raise UnsupportedError(f"this server does not have the method {repr(request.method)[:MAX_QUOTED]}: upgrade it")
+    signature = signature_of(method.declaration)
+    sent = signature.decode_arguments(request.arguments)
+    method.authorize(call, *sent)
+    arguments = [identified_topic(call, *one) if isinstance(one, TopicReference) else one for one in sent]
+    result = method.handler(call, *arguments)
+    if signature.changes_topic:
+        result = call.broker.engine.current(arguments[0])
+    return signature.encode_result(_described(call, result) if isinstance(result, TopicState) else result)
 
 
-def _settings(scope: config.Scope, request: AdminRequest) -> dict[str, Any]:
-    return config.given(scope, {}, {one.name: one.value for one in request.settings})
+def _described(call: Call, topic: TopicState) -> TopicDescription:
+    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else _PUBLIC_SETTINGS
+    settings = {name: topic.settings[name] for name in names}
+    return TopicDescription(topic.name, topic.topic_id, topic.created_ms, topic.is_unchosen, topic.extents, settings)
 
 
-def _as_text(settings: Mapping[str, Any], names: Iterable[str]) -> list[Setting]:
-    return [Setting(name=name, value=config.as_text(settings[name])) for name in names]
+# Permissions
+
+
+def _needs(operation: AclOperation, kind: ResourceType) -> Callable[..., None]:
+    """Return the check of a permission on the cluster, or on the resources that the first argument names."""
+
+    def authorize(call: Call, *arguments: Any) -> None:
+        if kind == "CLUSTER":
+            call.check(kind, operation=operation)
+            return
+        for one in arguments[0] if isinstance(arguments[0], list) else arguments[:1]:
+            call.check(kind, one.name if isinstance(one, TopicReference) else one, operation)
+
+    return authorize
+
+
+def _may_list(_call: Call) -> None:
+    """Any client may list topics. The result has only those that it may describe."""
+
+
+def _may_create(call: Call, name: str, *_: object) -> None:
+    call.check_creation(name)
+
+
+def _may_choose_partitions(call: Call, topic: TopicReference, _partitions: int) -> None:
+    """Choosing the partitions completes the topic's creation. After that, the call changes nothing."""
+    call.check("TOPIC", topic.name, "DESCRIBE")
+    if identified_topic(call, *topic).is_unchosen and not call.allows("TOPIC", topic.name, "ALTER"):
+        call.check_creation(topic.name)
+
+
+def _may_alter_topic(call: Call, topic: TopicReference, settings: Mapping[str, Any], partitions: int | None) -> None:
+    if partitions is not None:
+        call.check("TOPIC", topic.name, "ALTER")
+    if settings or partitions is None:
+        call.check("TOPIC", topic.name, "ALTER_CONFIGS")
+
+
+def _may_alter_offsets(call: Call, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+    call.check("GROUP", group_id, "READ")
+    for name in {one.topic for one in offsets}:
+        call.check("TOPIC", name, "READ")
+
+
+def _may_write(call: Call, *_: object) -> None:
+    if not call.broker.authorizer.rules().allows_some(call.client, "WRITE", "TOPIC"):
+        call.check("CLUSTER", operation="IDEMPOTENT_WRITE")
 
 
 # Topics
 
 
-def _list_topics(_request: AdminRequest, call: Call) -> AdminResponse:
+def _public(call: Call, topic: TopicState) -> Topic[Any, Any]:
+    return call.broker.store.topic(topic.name, create=False)
+
+
+def _topic_names(call: Call) -> list[str]:
     epoch = call.broker.engine.positions().catalog
-    return AdminResponse(
-        topic_names=[name for name in call.broker.topics.names() if call.allows("TOPIC", name, epoch=epoch)]
-    )
+    return [name for name in call.broker.topics.names() if call.allows("TOPIC", name, epoch=epoch)]
 
 
-def _describe_topic(request: AdminRequest, call: Call) -> AdminResponse:
-    if request.action == Action.DESCRIBE_TOPIC_SETTINGS:
-        return _described(authorized_topic(call, request.name, request.topic_id, "DESCRIBE_CONFIGS"), call)
-    return _described(authorized_topic(call, request.name, request.topic_id), call)
-
-
-def _described(topic: TopicState, call: Call) -> AdminResponse:
-    layout = Layout(extents=[Extent(first=first, count=count) for first, count in topic.extents])
-    description = TopicDescription(
-        topic_id=topic.topic_id, created_ms=topic.created_ms, is_unchosen=topic.is_unchosen, layout=layout
-    )  # fmt: skip
-    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else _PUBLIC_SETTINGS
-    return AdminResponse(topic=description, settings=_as_text(topic.settings, names))
-
-
-def _create_topic(request: AdminRequest, call: Call) -> AdminResponse:
-    call.check_creation(request.name)
-    check_name(request.name)
+def _create_topic(call: Call, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+    check_name(name)
     with contextlib.suppress(UnknownTopicError):
-        call.broker.topics.find(request.name)
-        return _describe_topic(request, call)
-    partitions = None if request.partitions == -1 else check_count(request.partitions)
-    PartitionBudget(call.broker.topics).take(partitions or 1)
-    return _described(call.broker.engine.create_topic(request.name, partitions, _settings("topic", request)), call)
+        existing = call.broker.topics.find(name)
+        call.check("TOPIC", name, "DESCRIBE")
+        return existing
+    PartitionBudget(call.broker.topics).take(1 if partitions is None else check_count(partitions))
+    checked = config.given("topic", {}, settings)
+    config.check_topic(checked)
+    return call.broker.engine.create_topic(name, partitions, checked)
 
 
-def _choose_partitions(request: AdminRequest, call: Call) -> AdminResponse:
-    topic = authorized_topic(call, request.name, request.topic_id)
-    if topic.is_unchosen:  # this completes the topic's creation
-        if not call.allows("TOPIC", topic.name, "ALTER"):
-            call.check_creation(topic.name)
-        PartitionBudget(call.broker.topics).take(check_count(request.partitions) - 1)
-        call.broker.engine.choose_partitions(topic, request.partitions)
-    return _described(topic, call)
+def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:
+    if topic.is_unchosen:
+        PartitionBudget(call.broker.topics).take(check_count(partitions) - 1)
+        call.broker.engine.choose_partitions(topic, partitions)
 
 
-def _alter_topic(request: AdminRequest, call: Call) -> AdminResponse:
-    partitions = None if request.partitions == -1 else request.partitions
-    topic = authorized_topic(call, request.name, request.topic_id, "ALTER_CONFIGS" if partitions is None else "ALTER")
-    if request.settings:
-        call.check("TOPIC", topic.name, "ALTER_CONFIGS")
+def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
     if partitions is not None:
         PartitionBudget(call.broker.topics).take(topic.missing(check_count(partitions)))
-    call.broker.store.topic(topic.name, create=False).alter(partitions=partitions, config=_settings("topic", request))
-    return _described(call.broker.engine.current(topic), call)
+    _public(call, topic).alter(partitions=partitions, config=settings)
 
 
-def _list_scheduled(request: AdminRequest, call: Call) -> AdminResponse:
-    queue = delayed.queue_of(authorized_topic(call, request.name, request.topic_id, "READ"))
-    rows = call.broker.engine.read(delayed.page, queue, request.after[: len(queue) + SUFFIX.size])
-    return AdminResponse(scheduled=[ScheduledRow(row_key=key, row_value=value) for key, value in rows])
+def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
+    queue = delayed.queue_of(topic)
+    return call.broker.engine.read(delayed.page, queue, after[: len(queue) + SUFFIX.size])
 
 
-def _count_scheduled(request: AdminRequest, call: Call) -> AdminResponse:
-    topic = authorized_topic(call, request.name, request.topic_id)
-    return AdminResponse(scheduled_count=delayed.count(call.broker.engine, topic))
+# Groups and the store
 
 
-# Groups
-
-
-def _describe_groups(request: AdminRequest, call: Call) -> AdminResponse:
+def _groups(call: Call, group_ids: Sequence[str]) -> list[GroupInfo]:
     """Describe the named groups, or all that the client may describe. Forbidden topics are omitted."""
-    for group_id in request.group_ids:
-        call.check("GROUP", group_id)
-    if request.group_ids:
-        groups = call.broker.store.admin.groups(*dict.fromkeys(request.group_ids))
-    else:
-        groups = list_groups(call.broker.engine, partial(call.allows, "GROUP"))
     is_visible = cache(partial(call.allows, "TOPIC"))
-    return AdminResponse(groups=[_group(one, is_visible) for one in groups])
 
+    def visible(partitions: Sequence[Any]) -> tuple[Any, ...]:
+        return tuple(one for one in partitions if is_visible(one.topic))
 
-def _group(info: GroupInfo, is_visible: Callable[[str], bool]) -> GroupDescription:
-    def names(topic_partitions: Iterable[TopicPartition]) -> list[PartitionName]:
-        return [PartitionName(topic=topic, partition=number) for topic, number in topic_partitions if is_visible(topic)]
-
-    def number(value: int | None) -> int:
-        return -1 if value is None else value
-
-    members = [
-        MemberDescription(
-            member_id=one.member_id, client_id=one.client_id, host=one.host, instance_id=one.instance_id,
-            epoch=one.epoch, partitions=names(one.partitions), target=names(one.target),
+    def filtered(group: GroupInfo) -> GroupInfo:
+        members = (
+            one._replace(partitions=visible(one.partitions), target=visible(one.target)) for one in group.members
         )
-        for one in info.members
-    ]  # fmt: skip
-    partitions = [
-        PartitionProgress(
-            topic=one.topic, partition=one.partition, owner=one.owner, committed=number(one.committed), end=one.end,
-            lag=number(one.lag), in_flight=number(one.in_flight), start=one.start, metadata=one.metadata,
-            delayed=number(one.delayed),
+        return group._replace(members=tuple(members), partitions=visible(group.partitions))
+
+    if group_ids:
+        return [filtered(one) for one in call.broker.store.admin.groups(*dict.fromkeys(group_ids))]
+    return [filtered(one) for one in list_groups(call.broker.engine, partial(call.allows, "GROUP"))]
+
+
+def _partition_stats(call: Call, names: Sequence[str]) -> list[PartitionStats]:
+    """Describe the named topics, or all that the client may describe. The store counts each batch only once."""
+    is_visible = cache(partial(call.allows, "TOPIC"))
+    return [one for one in call.broker.store.admin.partition_stats(*names) if is_visible(one.topic)]
+
+
+def _brokers(call: Call) -> list[BrokerInfo]:
+    """Describe the brokers as the leader sees them. Each has a replica of every partition."""
+    brokers, count = call.brokers, call.broker.store.admin.stats().partitions
+    in_sync = {brokers.leader: True} if call.broker.cluster is None else call.broker.cluster.online_brokers()
+    return [
+        BrokerInfo(
+            node_id, host_and_port(*address), node_id in in_sync, count * (node_id == brokers.leader), count,
+            count * in_sync.get(node_id, False),
         )
-        for one in info.partitions
-        if is_visible(one.topic)
+        for node_id, address in sorted(brokers.addresses.items())
     ]  # fmt: skip
-    return GroupDescription(
-        group_id=info.group_id, state=info.state, epoch=info.epoch, assignor=info.assignor, members=members,
-        partitions=partitions, type=info.type,
-    )  # fmt: skip
 
 
-def _alter_offsets(request: AdminRequest, call: Call) -> None:
-    call.check("GROUP", request.name, "READ")
-    for name in {one.topic for one in request.offsets}:
-        call.check("TOPIC", name, "READ")
-    offsets = {TopicPartition(one.topic, one.partition): one.offset for one in request.offsets}
-    call.broker.store.admin.alter_offsets(request.name, offsets)
-
-
-def _delete_group(request: AdminRequest, call: Call) -> None:
-    call.check("GROUP", request.name, "DELETE")
-    call.broker.store.admin.delete_group(request.name)
-
-
-# The store
-
-
-def _describe_store(_request: AdminRequest, call: Call) -> AdminResponse:
-    call.check("CLUSTER")
-    settings = call.broker.engine.settings()
-    return AdminResponse(settings=_as_text(settings, settings))
-
-
-def _alter_store(request: AdminRequest, call: Call) -> None:
-    call.check("CLUSTER", operation="ALTER_CONFIGS")
-    call.broker.store.alter(**_settings("store", request))
-
-
-def _flush(_request: AdminRequest, call: Call) -> None:
-    if not call.broker.authorizer.rules().allows_some(call.client, "WRITE", "TOPIC"):
-        call.check("CLUSTER", operation="IDEMPOTENT_WRITE")
-    call.broker.engine.flush()
-
-
-def _clear_acls(_request: AdminRequest, call: Call) -> None:
-    call.check("CLUSTER", operation="ALTER")
-    call.broker.store.admin.clear_acls()
-
-
-def _describe_access(request: AdminRequest, call: Call) -> AdminResponse:
-    def read(snapshot: Snapshot) -> AccessDescription | None:
+def _policy(call: Call, known_epoch: int) -> AccessPolicy:
+    def read(snapshot: Snapshot) -> AccessPolicy:
         epoch = snapshot.positions.catalog
-        if epoch == request.known_epoch:
-            return None
-        acls = (
-            None if restriction(snapshot) is None else [AclDescription(**one._asdict()) for one in read_acls(snapshot)]
-        )
         requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))
-        return AccessDescription(epoch=epoch, requires_login=requires_login, acls=acls)
+        if epoch == known_epoch:
+            return AccessPolicy(epoch, requires_login, ())
+        return AccessPolicy(epoch, requires_login, None if restriction(snapshot) is None else list(read_acls(snapshot)))
 
-    call.check("CLUSTER", operation="DESCRIBE")
-    return AdminResponse(access=call.broker.engine.read(read))
+    return call.broker.engine.read(read)
 
 
-_ACTIONS: Final[Mapping[int, tuple[Callable[[AdminRequest, Call], AdminResponse | None], str]]] = {
-    Action.LIST_TOPICS: (_list_topics, READS),
-    Action.DESCRIBE_TOPIC: (_describe_topic, READS),
-    Action.DESCRIBE_TOPIC_SETTINGS: (_describe_topic, READS),
-    Action.CREATE_TOPIC: (_create_topic, CHORES),
-    Action.CHOOSE_PARTITIONS: (_choose_partitions, CHORES),
-    Action.ALTER_TOPIC: (_alter_topic, CHORES),
-    Action.LIST_SCHEDULED: (_list_scheduled, READS),
-    Action.COUNT_SCHEDULED: (_count_scheduled, SCANS),
-    Action.DESCRIBE_GROUPS: (_describe_groups, SCANS),
-    Action.ALTER_OFFSETS: (_alter_offsets, CHORES),
-    Action.DELETE_GROUP: (_delete_group, CHORES),
-    Action.DESCRIBE_STORE: (_describe_store, READS),
-    Action.ALTER_STORE: (_alter_store, CHORES),
-    Action.FLUSH: (_flush, CHORES),
-    Action.CLEAR_ACLS: (_clear_acls, CHORES),
-    Action.DESCRIBE_ACCESS: (_describe_access, SCANS),
-}
-"""Each action's function, and the thread pool in which it runs."""
+# fmt: off
+_ROWS: Final = (
+    Method(Topics.names, _may_list, READS, _topic_names),
+    Method(Topics.get, _needs("DESCRIBE", "TOPIC"), READS, lambda call, name: call.broker.topics.find(name)),
+    Method(Topics.current, _needs("DESCRIBE", "TOPIC"), READS, lambda _, topic: topic),
+    Method(Topics.settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS, lambda _, topic: topic.settings),
+    Method(Topics.describe_settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS,
+           lambda _, topic: config.describe_topic(topic.overrides)),
+    Method(Topics.create, _may_create, CHORES, _create_topic),
+    Method(Topics.choose_partitions, _may_choose_partitions, CHORES, _choose_partitions),
+    Method(Topics.alter, _may_alter_topic, CHORES, _alter_topic),
+    Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
+    Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
+           lambda call, topic: delayed.count(call.broker.engine, topic)),
+    Method(Admin.groups, _needs("DESCRIBE", "GROUP"), SCANS, _groups),
+    Method(Admin.alter_offsets, _may_alter_offsets, CHORES,
+           lambda call, group_id, offsets: call.broker.store.admin.alter_offsets(group_id, offsets)),
+    Method(Admin.delete_group, _needs("DELETE", "GROUP"), CHORES,
+           lambda call, group_id: call.broker.store.admin.delete_group(group_id)),
+    Method(Admin.settings, _needs("DESCRIBE_CONFIGS", "CLUSTER"), READS, lambda call, _: call.broker.engine.settings()),
+    Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), CHORES,
+           lambda call, settings: call.broker.store.alter(config=settings)),
+    Method(Admin.flush, _may_write, CHORES, lambda call, _: call.broker.engine.flush()),
+    Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
+    Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
+    Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),
+    Method(Admin.clear_acls, _needs("ALTER", "CLUSTER"), CHORES, lambda call: call.broker.store.admin.clear_acls()),
+    Method(RemoteAccess.policy, _needs("DESCRIBE", "CLUSTER"), SCANS, _policy),
+)
+# fmt: on
+METHODS: Final[Mapping[str, Method]] = {signature_of(one.declaration).name: one for one in _ROWS}
 
 ENDPOINT = Endpoint(
     ADMIN,
     admin,
     versions=(0, 0),
-    rights={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE_CONFIGS"},
-    limits=Limits(CHORES, max_items=MAX_ITEMS),
+    rights={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
+    limits=Limits(CHORES, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
     quota=CONSUMER,
 )

@@ -71,7 +71,7 @@ def test_a_user_sees_only_the_topics_that_it_may_describe(store: kafkalite.Store
         for call in (
             lambda: remote.admin.partition_stats("salaries"),
             lambda: remote.admin.partition_stats("missing"),
-            remote.stats,
+            remote.admin.stats,
         ):
             with pytest.raises(StorePermissionError):
                 call()

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.backend import Commit
+from kafkalite.backend import Commit, Topics
 from kafkalite.errors import RecordTooLargeError
 from kafkalite.remote import extensions
 from tests.default.remote.test_extensions import TIMEOUT, append, connected, writer_of
@@ -39,7 +39,7 @@ def test_append_many_behaves_as_on_a_file(
 def test_commits_keep_their_order_when_the_limit_was_lowered(served: kafkalite.Store, server: kafkalite.Server) -> None:
     local = served.topic("t")
     with connected(server.bootstrap) as connection:
-        topic = extensions.topic(connection, "t")
+        topic = extensions.call(connection, Topics.get, "t")
         local.alter(max_message_bytes=1100)
         commits = [Commit([append(topic, *values)]) for values in (VALUES, [b"small"], [bytes(2000)], [b"last"])]
         writer_of(connection).commit_all(commits, TIMEOUT)

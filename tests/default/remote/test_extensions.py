@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -13,8 +14,9 @@ import trustme
 import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Commit, GroupOffsets, MemberOffsets, Source
+from kafkalite.backend import Admin, Commit, GroupOffsets, MemberOffsets, RemoteAccess, Source, Topics
 from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.signatures import signature_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     AuthenticationError,
@@ -22,6 +24,8 @@ from kafkalite.errors import (
     GroupNotEmptyError,
     GroupNotFoundError,
     InvalidRecordError,
+    InvalidRequestError,
+    OutcomeUnknownError,
     ProducerFencedError,
     RecordTooLargeError,
     StaleMemberEpochError,
@@ -29,15 +33,19 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownPartitionError,
     UnknownTopicError,
+    UnsupportedError,
 )
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.schemas.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
 from kafkalite.formats.serde import resolve
 from kafkalite.remote import connection as connection_module
 from kafkalite.remote import extensions
 from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
+from kafkalite.remote.server import ServerAdmin, ServerTopics
+from kafkalite.server.apis.admin import METHODS
 from kafkalite.storage import upload_state
 from tests.conftest import OpenStore
 from tests.kit.proxy import Cut, Proxy
@@ -84,7 +92,7 @@ def writer(connection: Connection) -> CommitWriter:
 
 @pytest.fixture
 def topic(connection: Connection) -> TopicState:
-    return extensions.topic(connection, "t")
+    return extensions.call(connection, Topics.get, "t")
 
 
 def append(topic: TopicState, *values: bytes | None, key: bytes = b"k", end: int | None = None) -> Append:
@@ -141,7 +149,7 @@ def test_offsets_alone_are_committed_once_and_only_by_their_owner(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState
 ) -> None:
     store.topic("t").append_many([b"1", b"2"], keys=[b"k", b"k"])
-    other = extensions.create_topic(writer._connection, "other", 1, {})
+    other = extensions.call(writer._connection, Topics.create, "other", 1, {})
     with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
         group.poll(timeout=TIMEOUT)
         member: Any = SimpleNamespace(group_id="g", member_id=group.member_id, owned={0: (topic, 0), 1: (other, 0)})
@@ -304,60 +312,140 @@ def test_lookup_returns_what_the_store_does(store: kafkalite.Store, connection: 
 
 
 def test_administration_matches_the_store(store: kafkalite.Store, connection: Connection) -> None:
-    topic = extensions.create_topic(connection, "new", None, {"retention_ms": 5, "min_cleanable_dirty_ratio": 0.25})
-    extensions.choose_partitions(connection, topic, 2)
-    extensions.choose_partitions(connection, topic, 7)
-    extensions.alter_topic(connection, topic, {"retention_ms": -1, "key_index": True}, 3)
+    topic = extensions.call(
+        connection, Topics.create, "new", None, {"retention_ms": 5, "min_cleanable_dirty_ratio": 0.25}
+    )
+    extensions.call(connection, Topics.choose_partitions, topic, 2)
+    extensions.call(connection, Topics.choose_partitions, topic, 7)
+    extensions.call(connection, Topics.alter, topic, {"retention_ms": -1, "key_index": True}, 3)
     assert (topic.partition_count, topic.settings) == (3, store.topic("new").settings)
     store.topic("new").append(b"1", key=b"k")
     store.topic("t").append(b"1")
     with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
         queue.poll(timeout=TIMEOUT)
         group.poll(timeout=TIMEOUT)
-        assert extensions.groups(connection, ()) == store.admin.groups()
+        assert extensions.call(connection, Admin.groups, ()) == store.admin.groups()
         with pytest.raises(GroupNotEmptyError):
-            extensions.delete_group(connection, "queue")
-    extensions.alter_offsets(connection, "queue", {T0: 0})
+            extensions.call(connection, Admin.delete_group, "queue")
+    extensions.call(connection, Admin.alter_offsets, "queue", {T0: 0})
     assert store.admin.groups("queue")[0].lag == 1
-    extensions.delete_group(connection, "queue")
+    extensions.call(connection, Admin.delete_group, "queue")
     with pytest.raises(GroupNotFoundError):
-        extensions.groups(connection, ["queue"])
-    extensions.alter_store(connection, {"flush_interval_ms": 7, "max_commit_bytes": 2_000_000})
+        extensions.call(connection, Admin.groups, ["queue"])
+    ServerAdmin(connection, Mock()).alter({"flush_interval_ms": 7, "max_commit_bytes": 2_000_000})
     assert writer_of(connection).max_commit_bytes() == 2_000_000
-    extensions.flush(connection, TIMEOUT)
-    assert extensions.store_settings(connection) == store.settings
+    extensions.call(connection, Admin.flush, TIMEOUT)
+    assert extensions.call(connection, Admin.settings) == store.settings
     assert store.settings["flush_interval_ms"] == 7
-    assert extensions.stats(connection).partitions == store.admin.stats().partitions == 4
+    assert extensions.call(connection, Admin.stats).partitions == store.admin.stats().partitions == 4
 
 
-def test_each_action_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
+def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[Any, ...]]]:
+    return [
+        (Topics.names, ()),
+        (Topics.get, ("other",)),
+        (Topics.current, (topic,)),
+        (Topics.settings, (topic,)),
+        (Topics.describe_settings, (topic,)),
+        (Topics.create, ("other", None, {})),
+        (Topics.choose_partitions, (topic, 2)),
+        (Topics.alter, (topic, {"retention_ms": 1}, None)),
+        (Topics.alter, (topic, {}, 2)),
+        (Topics.scheduled, (topic, b"")),
+        (Topics.scheduled_count, (topic,)),
+        (Admin.groups, (["g"],)),
+        (Admin.alter_offsets, ("g", {T0: 0})),
+        (Admin.delete_group, ("g",)),
+        (Admin.settings, ()),
+        (Admin.alter, ({"flush_interval_ms": 7},)),
+        (Admin.flush, (None,)),
+        (Admin.stats, ()),
+        (Admin.brokers, ()),
+        (Admin.partition_stats, (["other"],)),
+        (Admin.clear_acls, ()),
+        (RemoteAccess.policy, (-1,)),
+    ]
+
+
+def test_a_method_is_implemented_by_the_client_or_the_server() -> None:
+    for protocol, client in ((Topics, ServerTopics), (Admin, ServerAdmin)):
+        for name in vars(protocol).keys() - vars(client).keys():
+            assert name.startswith("_") or f"{protocol.__name__}.{name}" in METHODS
+
+
+def test_only_the_methods_in_the_table_can_be_called(store: kafkalite.Store, connection: Connection) -> None:
+    for name in ("Topics.delete", "Admin.add_user", "Topics.__init__", ""):
+        with pytest.raises(UnsupportedError):
+            connection.call(ADMIN, AdminRequest(method=name, arguments=msgpack.packb({"name": "t"})))
+    assert store.topics() == ["t"]
+
+
+def test_hostile_arguments_get_an_error_or_a_result(connection: Connection, topic: TopicState) -> None:
+    """An exception in a handler would close the connection, and raise `OutcomeUnknownError` here."""
+    numbers = [-1, 0, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), float("nan"), True, None]
+    texts = ["", "\0", "é" * 30_000, "__consumer_offsets", b"", b"\xff" * 1000]
+    values: list[Any] = [
+        *numbers,
+        *texts,
+        [],
+        {},
+        [[[]]],
+        ["t", b"id"],
+        ["x"] * (MAX_ITEMS + 1),
+        *([one] for one in texts),
+    ]
+    for name in ("retention_ms", "cleanup_policy", "segment.bytes", "durability", "partitions", ""):
+        values += [{name: one} for one in (*numbers, *texts, [1])]
+    values += [{("t", one): 0} for one in numbers] + [{T0: one} for one in numbers] + [{(one, 0): 0} for one in texts]
+    malformed = [b"", b"\xc1", b"\xdf\xff\xff\xff\xff", b"\x81\xa1\xff\x00", b"\x81\xa1x" + b"\x91" * 100_000]
+    for method, arguments in valid_calls(topic):
+        encoded = signature_of(method).encode_arguments(arguments, {})
+        named = msgpack.unpackb(encoded, use_list=False, strict_map_key=False)
+        sent = [msgpack.packb(named | {name: value}) for name in named for value in values]
+        sent += [b"\x81" + msgpack.packb(name) + bytes([kind]) + b"\xff" * 4 for name in named for kind in b"\xdd\xdf"]
+        for one in (*sent, *malformed):
+            try:
+                connection.call(ADMIN, AdminRequest(method=method.__qualname__, arguments=one), is_idempotent=False)
+            except kafkalite.KafkaliteError as error:
+                assert not isinstance(error, OutcomeUnknownError), (method, one[:200])  # noqa: PT017
+                assert one not in malformed or isinstance(error, InvalidRequestError)  # noqa: PT017
+
+
+def test_too_many_items_are_refused_by_the_client(connection: Connection) -> None:
+    offsets = {TopicPartition("t" * 249, number): 2**62 for number in range(MAX_ITEMS)}
+    with pytest.raises(UnknownTopicError):
+        extensions.call(connection, Admin.alter_offsets, "g", offsets)
+    with pytest.raises(UnsupportedError, match=f"at most {MAX_ITEMS}"):
+        extensions.call(connection, Admin.alter_offsets, "g", offsets | {T0: 0})
+
+
+def test_new_fields_in_a_result_are_ignored() -> None:
+    acl = Acl("User:alice", "READ", "TOPIC", "t")
+    signature = signature_of(RemoteAccess.policy)
+    assert signature.decode_result(msgpack.packb([1, True, [[*acl, "new"]], "new"])) == (1, True, [acl])
+    for unreadable in (msgpack.packb([1]), b"\x93\x01\xc3\xdd\xff\xff\xff\xff"):
+        with pytest.raises(UnsupportedError, match="version"):
+            signature.decode_result(unreadable)
+
+
+def test_each_method_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
     store.topic("t").alter(retention_ms=5, delete_retention_ms=5)
     store.admin.alter_offsets("g", {T0: 0})
     store.admin.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
     hidden = {"delete_retention_ms": 86_400_000}
     assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | hidden
-    assert extensions.groups(connection, ()) == []
-    calls: list[tuple[Callable[..., object], tuple[Any, ...]]] = [
-        (lambda connection: extensions.refresh(connection, topic, all_settings=True), ()),
-        (extensions.topic, ("other",)),
-        (extensions.create_topic, ("other", None, {})),
-        (extensions.alter_topic, (topic, {"retention_ms": 1}, None)),
-        (extensions.alter_topic, (topic, {}, 2)),
-        (extensions.key_end_offset, (topic, 0, b"k")),
-        (extensions.groups, (["g"],)),
-        (extensions.alter_offsets, ("g", {T0: 0})),
-        (extensions.delete_group, ("g",)),
-        (extensions.store_settings, ()),
-        (extensions.alter_store, ({"flush_interval_ms": 7},)),
-        (extensions.flush, (TIMEOUT,)),
-        (extensions.clear_acls, ()),
-        (extensions.stats, ()),
-    ]
-    for function, arguments in calls:
-        with pytest.raises(StorePermissionError):
-            function(connection, *arguments)
+    assert extensions.call(connection, Admin.groups, ()) == []
+    allowed = {"Topics.names", "Topics.current", "Topics.choose_partitions", "Topics.scheduled_count"}
+    calls = valid_calls(topic)
+    assert {method.__qualname__ for method, _ in calls} == METHODS.keys()
+    for method, arguments in calls:
+        if method.__qualname__ not in allowed:
+            with pytest.raises(StorePermissionError):
+                extensions.call(connection, method, *arguments)
+    with pytest.raises(StorePermissionError):
+        extensions.key_end_offset(connection, topic, 0, b"k")
     store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
-    extensions.clear_acls(connection)
+    extensions.call(connection, Admin.clear_acls)
     assert store.admin.acls() == []
 
 
@@ -371,7 +459,7 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
     with kafkalite.serve(store, port=0, tls_cert=tmp_path / "cert.pem") as server:
         for mechanism in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
             with connected(server.bootstrap, **trusting, sasl_mechanism=mechanism) as connection:
-                assert extensions.stats(connection).topics == 1
+                assert extensions.call(connection, Admin.stats).topics == 1
         for wrong in (login, trusting | {"sasl_password": "wrong"}):
             with connected(server.bootstrap, **wrong) as connection, pytest.raises(AuthenticationError):
                 connection.versions()
@@ -380,13 +468,13 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
 def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
     for lag in ((None, None), (0.0, 0), (1.5, 4096)):
         monkeypatch.setattr(upload_state, "lag", lambda *_, lag=lag: lag)
-        found = extensions.stats(connection)
+        found = extensions.call(connection, Admin.stats)
         assert (found.backup_lag_seconds, found.backup_lag_bytes) == lag
 
 
 def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
     for name in ("b", "hidden", "a"):
         engine_of(store).create_topic(name, 1, {})
-    assert extensions.topic_names(connection) == ["a", "b", "hidden", "t"]
+    assert extensions.call(connection, Topics.names) == ["a", "b", "hidden", "t"]
     store.admin.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
-    assert extensions.topic_names(connection) == ["a", "b"]
+    assert extensions.call(connection, Topics.names) == ["a", "b"]

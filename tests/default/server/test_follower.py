@@ -24,7 +24,6 @@ from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, In
 from kafkalite.formats.schemas.apis.lookup import LOOKUP
 from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.apis.stats import STATS
 from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
 from kafkalite.server.server import Server
@@ -136,7 +135,7 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
         assert index.log_end(transaction, engine_of(store).topic("t").log_id(0))[0] == first + 3
 
 
-@pytest.mark.parametrize("api", [COMMIT, LOOKUP, STATS, ADMIN], ids=lambda api: api.request.__name__)
+@pytest.mark.parametrize("api", [COMMIT, LOOKUP, ADMIN], ids=lambda api: api.request.__name__)
 def test_a_follower_refuses_the_extension_apis(follower: WireClient, api: Api) -> None:
     failure = follower.call(api, request_of(api.request, 0, NO_UUID)).failure
     assert (failure.error_code, failure.error_class) == (NotLeaderError.code, "NotLeaderError")

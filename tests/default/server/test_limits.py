@@ -30,6 +30,7 @@ from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetc
 from kafkalite.formats.schemas.apis.produce import PRODUCE
 from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.formats.schemas.encoder import put_varint
+from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.local.read import log_reader
 from kafkalite.server import admission, listener, partition_log, request_stream, topics
@@ -249,7 +250,7 @@ def test_one_client_cannot_take_all_places_for_members(
         WireClient(server.host, server.port) as other,
     ):
         assert [join(greedy) for _ in range(4)] == [0, 0, 0, GROUP_MAX_SIZE_REACHED]
-        assert join(other) == admission.COORDINATOR_LOAD_IN_PROGRESS
+        assert join(other) == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         until(lambda: join(other) == 0, "the members of the greedy client are removed")
 
 

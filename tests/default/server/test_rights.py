@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+import msgpack
 import pytest
 
 import kafkalite
@@ -46,7 +47,7 @@ VALUES: Final = {
     "key": "g", "coordinator_keys": "g", "protocol_type": "consumer", "principal": "User:bob", "host": "*",
     "records": sent(b"1"), "acks": -1, "session_timeout_ms": 10_000, "transaction_timeout_ms": 10_000,
     "resource_type": 2, "operation": 3, "permission_type": 3, "resource_type_filter": 2, "config_operation": 1,
-    "subscribed_topic_names": "t",
+    "subscribed_topic_names": "t", "method": "Topics.get", "arguments": msgpack.packb({"name": "t"}),
     "count": 2, "num_partitions": 1, "replication_factor": 1, "partition_max_bytes": 1000,
 }  # fmt: skip
 """What a request says in the fields of these names."""

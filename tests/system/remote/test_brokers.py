@@ -12,26 +12,11 @@ import pytest
 
 import kafkalite
 from kafkalite import BrokerInfo
-from kafkalite.formats.schemas.apis.admin import Action
-from kafkalite.server.apis import admin, stats
-from tests.conftest import OpenStore
 from tests.kit.apache_kafka import formatted, free_port, running
 from tests.kit.manual_clock import until
 from tests.kit.replicas import replicas
 
 TOOLS = "org.apache.kafka.tools"
-
-
-def test_an_older_server_is_asked_for_metadata(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    response = stats.StatsResponse
-    monkeypatch.setattr(stats, "StatsResponse", lambda **fields: response(**fields | {"brokers": ()}))
-    monkeypatch.delitem(admin._ACTIONS, Action.LIST_TOPICS)
-    with (
-        kafkalite.serve(open_store(":memory:"), port=0) as server,
-        kafkalite.connect(f"kafka://{server.bootstrap}") as store,
-    ):
-        store.topic("t", partitions=2)
-        assert (store.topics(), store.admin.brokers()) == (["t"], [BrokerInfo(1, server.bootstrap, True, 2, 2, 2)])
 
 
 @pytest.mark.full

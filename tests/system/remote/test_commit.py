@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.backend import Commit, MemberOffsets
+from kafkalite.backend import Commit, MemberOffsets, Topics
 from kafkalite.errors import FencedMemberError
 from kafkalite.remote import extensions
 from tests.conftest import OpenStore
@@ -21,7 +21,7 @@ WRITERS, EVENTS = 4, 20
 def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> None:
     store = open_store(":memory:")
     with kafkalite.serve(store, port=0) as server, connected(server.bootstrap) as connection:
-        topic, writer = extensions.create_topic(connection, "t", 1, {"key_index": True}), writer_of(connection)
+        topic, writer = extensions.call(connection, Topics.create, "t", 1, {"key_index": True}), writer_of(connection)
         writer.commit_transaction(conditional(topic, b"0", -1), TIMEOUT)
 
         def count(_: int) -> None:
@@ -44,7 +44,7 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
     store = open_store(":memory:")
     store.topic("t").append(b"input")
     with kafkalite.serve(store, port=0) as server, connected(server.bootstrap) as connection:
-        topic, writer = extensions.topic(connection, "t"), writer_of(connection)
+        topic, writer = extensions.call(connection, Topics.get, "t"), writer_of(connection)
         settings = {"group.id": "g", "group.protocol": "consumer", "auto.offset.reset": "earliest"}
         consumer = confluent_kafka.Consumer(
             {**settings, "bootstrap.servers": server.bootstrap, "enable.auto.commit": False}

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite.backend import Topics
 from kafkalite.formats.schemas.api import Api
 from kafkalite.formats.schemas.apis.commit import COMMIT
 from kafkalite.remote import extensions
@@ -31,7 +32,7 @@ def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytes
 
     monkeypatch.setattr(Link, "call", lose_the_leader)
     with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
-        topic = extensions.create_topic(connection, "t", 1, {"key_index": True})
+        topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
         commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]
         writer = writer_of(connection)
         writer.commit_all(commits[:7], TIMEOUT)

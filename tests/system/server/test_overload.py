@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import msgpack
 import pytest
 
 import kafkalite
@@ -173,8 +174,12 @@ COSTLIEST: Final = {
     "DeleteShareGroupOffsets": Row("topics", lambda _: {}, {"group_id": "s"}),
     "Commit": Row("commits.batches", lambda _: {}),
     "Lookup": Row(fields={"record_key": bytes(2_000_000)}),
-    "Stats": Row(),
-    "Admin": Row("group_ids", lambda n: f"group-{n}", {"action": 6}),
+    "Admin": Row(
+        fields={
+            "method": "Admin.groups",
+            "arguments": msgpack.packb({"group_ids": [f"group-{n}" for n in range(10_000)]}),
+        }
+    ),
     "Share": Row("renewed_ids", lambda n: f"member-{n}", {"action": 3}),
 }
 BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in ENDPOINTS}
