@@ -32,8 +32,8 @@ from tests.kit.cluster import free_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
 
 ROOT = Path(__file__).parents[3]
-PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "3784a81c")
-"""By default, the last commit with replication protocol 1."""
+PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "c4c3eb1d")
+"""By default, the first commit with the current extension APIs."""
 WRITES_PER_STEP = 100
 PREVIOUS_CLIENT = """
 import sys, kafkalite
