@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from kafkalite.server.server import Server, serve
     from kafkalite.storage.maintenance.repair import check_store as check
     from kafkalite.storage.maintenance.repair import repair
+    from kafkalite.storage.maintenance.repartition import repartition
     from kafkalite.storage.maintenance.vacuum import vacuum
 
 
@@ -103,6 +104,7 @@ __all__ = [
     "json",
     "optional",
     "repair",
+    "repartition",
     "resend",
     "serve",
     "vacuum",
@@ -122,6 +124,7 @@ _LAZY = {
     "dead_letters": "kafkalite.api.dead_letters",
     "resend": "kafkalite.api.dead_letters",
     "repair": "kafkalite.storage.maintenance.repair",
+    "repartition": "kafkalite.storage.maintenance.repartition",
     "vacuum": "kafkalite.storage.maintenance.vacuum",
     "serve": "kafkalite.server.server",
 }

@@ -10,6 +10,7 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli import counts, output
+from kafkalite.cli.advance import advancing
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.options import (
     complete_topic,
@@ -18,6 +19,7 @@ from kafkalite.cli.options import (
     json_option,
     open_store,
     settings_option,
+    store_argument,
     store_or_url_argument,
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
@@ -222,6 +224,30 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
             return "altered"
 
         _each(names, one, as_json=as_json)
+
+
+@topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
+@store_argument
+@topics_argument
+@click.option(
+    "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
+    help="The new number of partitions, larger or smaller.",
+)  # fmt: skip
+@json_option
+def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
+    """Change the number of partitions, and keep the order of each key. No process may have the store open.
+
+    Copies the records by key, which needs as much disk space as the topic. Records get new offsets. Groups must have
+    caught up, and continue with the next new record. If the command is interrupted, the store has either the old topic
+    or the new one.
+    """
+
+    def one(name: str) -> str:
+        with advancing(f"repartitioning {name}", "items") as on_progress:
+            kafkalite.repartition(store, name, partitions, progress=on_progress)
+        return output.plural(partitions, "partition")
+
+    _each(names, one, as_json=as_json)
 
 
 @topic.command(

@@ -20,7 +20,7 @@ def create_topic(
     if snapshot.topic(name) is not None:
         return []
     count = partitions or 1
-    first, next_log = _new_logs(snapshot, path, name, count)
+    first, next_log = new_logs(snapshot, path, name, count)
     return _appends(catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
 
 
@@ -74,7 +74,7 @@ def _changed(
     """Return the records that change a topic's settings, and add `added` partitions."""
     extents, grown, next_log = topic.extents, topic.grown, []
     if added:
-        first, fact = _new_logs(snapshot, path, topic.name, added)
+        first, fact = new_logs(snapshot, path, topic.name, added)
         extents, next_log = catalog.extended(extents, first, added), [fact]
         if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
             grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalog.MAX_GROWN :]
@@ -83,7 +83,7 @@ def _changed(
     return _appends(fact, *next_log)
 
 
-def _new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalog.Fact]:
+def new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalog.Fact]:
     """Return the first of `count` unused log ids, and the record that marks them as used."""
     first = index.fact(snapshot.lmdb_transaction, "next_log") or catalog.FIRST_USER_LOG
     if first + count > catalog.LOG_ID_LIMIT:

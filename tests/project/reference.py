@@ -60,7 +60,7 @@ KAFKA_NAMES = {
 
 SECTIONS = (
     ("Opening a store", ("connect", "Store")),
-    ("Topics", ("Topic",)),
+    ("Topics", ("Topic", "repartition")),
     (
         "Administration",
         ("Admin", "Acl", "GroupInfo", "GroupMember", "GroupPartition", "BrokerInfo", "Stats", "PartitionStats"),

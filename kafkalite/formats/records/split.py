@@ -9,16 +9,17 @@ def fitted(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = Fals
     """Return a batch's records, in order, as batches that a server accepts for a topic with this limit."""
     if decompress and codec_of(batch):
         envelope, columns = opened(batch, 0)
-        batch = _sealed(envelope._replace(attributes=envelope.attributes & ~CODEC_BITS), columns)
+        batch = sealed_like(envelope._replace(attributes=envelope.attributes & ~CODEC_BITS), columns)
     if limits.fits(batch.count, len(batch.payload), max_record_bytes):
         return [batch]
     envelope, columns = opened(batch, 0)
     length = max(1, batch.count * max_record_bytes // len(batch.payload))
     runs = (native.pick(columns, range(at, min(at + length, batch.count))) for at in range(0, batch.count, length))
-    return [part for run in runs for part in fitted(_sealed(envelope, run), max_record_bytes)]
+    return [part for run in runs for part in fitted(sealed_like(envelope, run), max_record_bytes)]
 
 
-def _sealed(envelope: Envelope, columns: native.Columns) -> SealedBatch:
+def sealed_like(envelope: Envelope, columns: native.Columns) -> SealedBatch:
+    """Return records as a native batch with the timestamp type of another, compressed if that one is."""
     first = columns.timestamps_ms[0] if min(columns.timestamps_ms) >= 0 else 0  # deltas must fit into 64 bits
     return native.encode(
         columns.values,

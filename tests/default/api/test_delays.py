@@ -159,7 +159,7 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
     retry_at: dict[int, int] = {}
     deliveries: Counter[int] = Counter()
     store = kafkalite.connect(path, durability="none", segment_bytes=1 << 19)
-    for turn, action in enumerate(["compact", "rebuild", "backup", "vacuum", "repair"] * 3):
+    for turn, action in enumerate(["compact", "rebuild", "backup", "repartition", "vacuum", "repair"] * 3):
         keyed, jobs = store.topic("keyed", key=int, value=int), store.topic("jobs", value=int)
         for number in range(10 * turn, 10 * turn + 10):
             due[number] = keyed.append(number, key=number, delay=draw.randint(1, 60)).timestamp_ms
@@ -173,6 +173,8 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
             store.close()
             if action == "rebuild":
                 Path(f"{path}-index").unlink()
+            elif action == "repartition":
+                kafkalite.repartition(path, "keyed", 2 + turn % 4)
             elif action == "vacuum":
                 vacuum(path)
             elif action == "repair":

@@ -510,6 +510,7 @@ def test_the_chain_survives_a_rebuild_and_a_repartition(site: Site, open_store: 
     path = site.store.path
     site.store.close()
     rebuild(path)
+    kafkalite.repartition(path, "orders", 3)
     site.store = open_store(path)
     assert site.store.admin.stats().era == 1
     site.uploader().sync()

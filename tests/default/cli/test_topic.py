@@ -167,3 +167,12 @@ def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Pa
     assert run("consume", orders, "mails").stdout == ""
     manual_clock.advance(300)
     assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"
+
+
+def test_repartition_keeps_a_key_together(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append_many([b"%d" % number for number in range(20)], keys=[b"a", b"b"] * 10)
+        assert run("topic", "repartition", path, "t", "--partitions", 4).exit_code == 1
+    for count in (4, 3):
+        assert run("topic", "repartition", path, "t", "--partitions", count).stdout == f"t: {count} partitions\n"
+        assert run("consume", path, "t", "--key", "b").stdout.split() == [str(number) for number in range(1, 20, 2)]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import OffsetConflictError, Store, TopicPartition
+from kafkalite import OffsetConflictError, Store, TopicPartition, errors
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.errors import TopicSettingsError
@@ -116,6 +116,22 @@ def test_a_running_and_a_restarted_mirror_stop(
     assert sorted(int(one.value or b"") for one in copy.topic("t").read()) == list(range(30))
     copy.delete_topic("t")
     assert run(shop, copy).lag == 0
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_a_mirror_does_not_continue_after_a_repartition(
+    shop: Store, copy: Store, open_store: OpenStore, side: str
+) -> None:
+    run(shop, copy)
+    shop.close()
+    copy.close()
+    kafkalite.repartition((shop if side == "source" else copy).path, "t", 2)
+    shop, copy = open_store(shop.path), open_store(copy.path)
+    with pytest.raises((errors.OffsetConflictError, errors.TopicSettingsError), match="repartitioned"):
+        run(shop, copy)
+    copy.delete_topic("t")
+    run(shop, copy)
+    assert sorted(int(one.value or b"") for one in copy.topic("t").read()) == list(range(20))
 
 
 def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store, copy: Store) -> None:

@@ -52,6 +52,9 @@ class Served:
     def restore(self) -> None:
         self.restart(lambda: shutil.move(self._backup, self.store.path))
 
+    def repartition(self) -> None:
+        self.restart(lambda: kafkalite.repartition(self.store.path, "t", 2))
+
     def create_again(self) -> None:
         self.store.delete_topic("t")
         add(self.store, range(100, 200))
@@ -64,7 +67,7 @@ def served(tmp_path: Path) -> Iterator[Served]:
     found.close()
 
 
-@pytest.mark.parametrize("event", ["restore", "create_again"])
+@pytest.mark.parametrize("event", ["restore", "repartition", "create_again"])
 def test_a_running_and_a_restarted_mirror_stop(
     served: Served, event: str, open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,7 +88,7 @@ def test_a_running_and_a_restarted_mirror_stop(
     assert [int(one.value or b"") for one in copy.topic("t").read()] == list(range(30))
 
 
-@pytest.mark.parametrize("event", ["restart", "restore", "create_again"])
+@pytest.mark.parametrize("event", ["restart", "restore", "repartition", "create_again"])
 def test_a_reader_continues_only_in_the_same_log(served: Served, event: str) -> None:
     with kafkalite.connect(served.url) as remote:
         records = remote.topic("t").read(0, until=None)

@@ -21,7 +21,7 @@ import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Acknowledgement, AcknowledgeType
-from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.errors import OffsetOutOfRangeError, UnknownPartitionError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -89,7 +89,7 @@ class Round:
         self.updates = random.Random(seed)
         """The choices of the transactions that update counters."""
         self.has_share_group = seed % 3 == 0
-        """A share group rules out repartitions."""
+        """The share group reads only partition 0, so such a round has no repartitions."""
         self.state, self.serial = State(), 0
         self.backup: tuple[Path, State] | None = None
         self.may_conflict: set[str] = set()
@@ -134,7 +134,9 @@ class Round:
         elif draw < 0.93:
             self.store.topic("junk").append(self.random.randbytes(300_000))
         else:
-            kind = self.random.choice(["compact"] * 3 + ["back_up", "restore", "vacuum", "rebuild"])
+            kind = self.random.choice(
+                ["compact"] * 3 + ["repartition"] * 2 + ["back_up", "restore", "vacuum", "rebuild"]
+            )
             getattr(self, kind)()
             self.update_counters()
             # A restored store is mostly written past the mirror's position first. But a mirror notices reopened
@@ -217,6 +219,28 @@ class Round:
     def compact(self) -> None:
         self.store.compact()
         self.counts["compactions"] += 1
+
+    def repartition(self) -> None:
+        if self.has_share_group:
+            return
+        for who in list(self.state.pending):
+            self.end(who, is_commit=self.random.random() < 0.6)
+        name = self.random.choice(TOPICS)
+        if name == "log":
+            self.consume(is_last=True)
+            for query, *_ in list(self.store.sql("SHOW QUERIES")):
+                self.store.sql(f'DROP QUERY "{query}"')
+            for target in STATEMENTS.keys() & self.store.topics():
+                self.store.delete_topic(target)
+            self.state.is_stale = bool(self.state.positions)
+        self.store.close()
+        kafkalite.repartition(self.path, name, self.random.randint(1, 4))
+        self.open()
+        self.state.last_batches = {place: raw for place, raw in self.state.last_batches.items() if place[0] != name}
+        for place in [place for place in self.state.sequences if place[1] == name]:
+            del self.state.sequences[place]
+        self.may_conflict.add(name)
+        self.counts["repartitions"] += 1
 
     def back_up(self) -> None:
         self.store.flush()
@@ -316,7 +340,7 @@ class Round:
         if state.is_stale:
             topic = engine_of(self.store).topic("log")
             outcomes = self.logs.fetch([Wanted(topic, *place, 1) for place in state.positions.items()], 1)
-            assert all(isinstance(one, OffsetOutOfRangeError) for one in outcomes), outcomes
+            assert all(isinstance(one, OffsetOutOfRangeError | UnknownPartitionError) for one in outcomes), outcomes
             state.positions, state.fetched, state.is_stale = {}, [], False
             self.counts["resets of the assigned consumer"] += 1
         state.positions = state.positions or self.store.topic("log").beginning_offsets()

@@ -21,6 +21,7 @@ def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> Non
     counts = Counter[str]()
     Round(number, tmp_path, counts).run()
     assert counts["restores"]
+    assert counts["repartitions"] or not number
 
 
 def test_a_mirror_notices_a_restore_that_reopens_transactions(tmp_path: Path) -> None:
