@@ -33,7 +33,7 @@ class Stats:
             none. None without a continuous backup.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.
         disk_free_bytes: The space that is available on the store's file system. In a replicated store, the leader's.
-        disk_size_bytes: The size of that file system. Both are None if the server is too old to report them.
+        disk_size_bytes: The size of that file system.
     """
 
     topics: int

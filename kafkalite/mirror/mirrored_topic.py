@@ -73,7 +73,7 @@ class MirroredTopic:
 
     def _resume(self, known: Mapping[int, Progress]) -> None:
         """Load the progress of an earlier run. Raise unless the copy can be resumed from it."""
-        while (one := known.get(len(self.partitions))) and one.topic_ids[1:] in ([], self._topic_ids[1:]):
+        while (one := known.get(len(self.partitions))) and one.topic_ids[1:] == self._topic_ids[1:]:
             self.partitions.append(one)
         if (
             not self.partitions
@@ -89,9 +89,8 @@ class MirroredTopic:
                     f"topic {self.name!r} of the target is mirrored from another source: exclude the topic, or "
                     "mirror it into another target"
                 )
-            if progress.topic_ids[:1] not in ([], self._topic_ids[:1]):
+            if progress.topic_ids != self._topic_ids:
                 raise self._conflict(number, "it was repartitioned, or deleted and created again")
-            progress.topic_ids = self._topic_ids
         self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
         lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
         self._check_last_records(lasts)

@@ -3,7 +3,7 @@
 The key is the topic and the partition, `orders/3`. The value is JSON:
 
     {"source": "iY1wSg…",             the cluster id of the source
-     "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy; missing in records of earlier versions
+     "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "runs": [[0, 0, 1400], …]}       see `OffsetMap`; those of the last transaction may be missing
@@ -75,7 +75,7 @@ class Progress:
             OffsetMap(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
         )
-        progress.topic_ids = list(map(str, fields.get("topics", ())))
+        progress.topic_ids = list(map(str, fields["topics"]))
         return progress
 
 

@@ -35,7 +35,7 @@ HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
 BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
 FULL, STALLED = b"full", b"stalled"
-"""`STALLED` says that its disk hangs or is full. Earlier releases ignore these and the position of PING."""
+"""`STALLED` says that its disk hangs or is full."""
 
 HEAD: Final = Struct(">4scQQQI")
 MAGIC: Final = b"klrp"

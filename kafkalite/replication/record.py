@@ -30,11 +30,8 @@ class LeadershipRecord(NamedTuple):
     """The host and port of each host that was replaced, by name. They take precedence over `--peers`."""
 
     def to_write(self) -> dict[str, Any]:
-        """Return the value to write to etcd, with a new nonce. An empty `moved` is omitted: protocol 1 rejects it."""
-        value = self._replace(nonce=disk.random_bytes(8).hex())._asdict()
-        if not self.moved:
-            del value["moved"]
-        return value
+        """Return the value to write to etcd, with a new nonce."""
+        return self._replace(nonce=disk.random_bytes(8).hex(), moved=dict(self.moved))._asdict()
 
     def located(self, members: Mapping[str, Member]) -> dict[str, Member]:
         """Return the members at their current addresses."""

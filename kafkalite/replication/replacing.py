@@ -16,7 +16,6 @@ from kafkalite.replication.member import Member
 from kafkalite.replication.node import POLL_SECONDS
 from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.status import ask_host
-from kafkalite.replication.versions import REPLACE_PROTOCOL, versions_in
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -75,9 +74,6 @@ def _move(members: Mapping[str, Member], new: Member, etcd: Etcd) -> bool:
         )
     running = answers[host_of(live[0])]["members"]
     _check_addresses(members, new, running)
-    answers[new.name] = ask_host(new.at(running[new.name]))
-    if old := sorted(name for name, one in answers.items() if one and versions_in(one).protocol < REPLACE_PROTOCOL):
-        raise ConfigError(f"the release of {', '.join(old)} cannot replace a host: upgrade them first")
     wanted = record._replace(in_sync=rest, moved={**record.moved, new.name: [new.host, new.port]})
     return etcd.replace(RECORD, found, wanted.to_write())[0]
 

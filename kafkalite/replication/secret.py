@@ -1,8 +1,7 @@
 """The shared secret: one PEM file, the same on all hosts, with a private key and two certificates for it.
 
 The first certificate names the hosts' addresses. The second is the authority that signed it, so a certificate for other
-addresses can be added later, and running hosts and clients accept it. Earlier releases wrote one self-signed
-certificate instead.
+addresses can be added later, and running hosts and clients accept it.
 
 With TLS, both sides of a connection between hosts prove that they have the key. The hosts' etcd does the same with the
 same file. Kafka clients verify the hosts with the certificates alone.
@@ -28,8 +27,6 @@ DAYS: Final = 36_500
 """How long a certificate is valid: replication must not stop one day because nobody renewed it."""
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 _CERTIFICATE: Final = re.compile(rf"{BEGIN}[^-]*-----END CERTIFICATE-----\s*")
-MIN_CERTIFICATES: Final = 2
-"""In a secret that has an authority."""
 _NEW_AUTHORITY: Final = (
     "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", str(DAYS),
     "-subj", "/CN=kafkalite authority", "-addext", "keyUsage=critical,keyCertSign",
@@ -87,11 +84,6 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
     path = Path(name)
     if path.exists():
         raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
-    if source is not None and source.certificate.count(BEGIN) < MIN_CERTIFICATES:
-        raise ConfigError(
-            f"{source.path} was created by an earlier release, and cannot be extended to other addresses: give the new "
-            "machine an address or DNS name that it has, or stop all hosts and restart them with a new secret"
-        )
     names = ",".join(sorted({f"{_kind(host)}:{host}" for host in hosts}))
     with tempfile.TemporaryDirectory(dir=path.parent) as directory:
         key, authority, extensions = (Path(directory, one) for one in ("key", "authority", "extensions"))

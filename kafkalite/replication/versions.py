@@ -1,10 +1,5 @@
 """The versions that hosts exchange in HELLO, TAIL and STATUS, and which of them may replicate together.
 
-| protocol | change |
-|---:|---|
-| 1 | sends no versions |
-| 2 | sends versions, and knows `moved` in the leadership record |
-
 Raise `PROTOCOL` when a message or the record in etcd changes, and use the change only once all hosts have it.
 `MIN_PROTOCOL` must still include the previous release: docs/how-to/upgrades.md promises that.
 """
@@ -16,17 +11,15 @@ from kafkalite.storage.superblock import FORMAT_VERSION
 from kafkalite.version import __version__
 
 PROTOCOL: Final = 2
-MIN_PROTOCOL: Final = 1
-REPLACE_PROTOCOL: Final = 2
-"""The protocol that all hosts need before one can be replaced."""
+MIN_PROTOCOL: Final = 2
 
 
 class Versions(NamedTuple):
-    """A host's versions. The defaults describe a host that sends none."""
+    """A host's versions. One that sends none has the defaults, and is refused."""
 
     software: str = "unknown"
-    protocol: int = 1
-    min_protocol: int = 1
+    protocol: int = 0
+    min_protocol: int = 0
     """The oldest protocol that it still speaks."""
     format: int = 1
     """The store format that it writes. Replicas are byte-identical, so all hosts must write the same one."""

@@ -1,7 +1,7 @@
 """Writes the golden stores of a Git revision with that revision's code: `python tests/kit/golden_stores.py REVISION`.
 
-The archive has a store in each layout, with the features that the revision has. `test_golden_stores.py` knows their
-contents, so add to `fill` only under a new index schema or format, and never rewrite an archive.
+The archive has a store in each layout. `test_golden_stores.py` knows their contents, so add to `fill` only
+under a new index schema or format. Never rewrite an archive, and keep those of every release.
 """
 
 import os
@@ -15,14 +15,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 ARCHIVES = ROOT / "tests" / "default" / "storage" / "golden" / "stores"
 LAYOUTS = ("store.klite", "store/")
-GROUPS, COMPACTION, DELAYS = 3, 6, 7
-"""The first index schema whose golden stores have each feature. Transactions came with groups."""
 TIMESTAMP_MS = 1357041600000
 DUE = datetime(2200, 1, 1, tzinfo=UTC)
 
 
-def fill(path: str, schema: int) -> None:
-    """Write one store, with the calls that all revisions have in common."""
+def fill(path: str) -> None:
+    """Write one store."""
     import kafkalite
 
     with kafkalite.connect(path) as store:
@@ -31,27 +29,24 @@ def fill(path: str, schema: int) -> None:
         orders.append_many([b"%d" % number for number in range(5)], partition=1)
         store.topic("deleted").append(b"gone")
         store.delete_topic("deleted")
-        if schema >= GROUPS:
-            jobs, results = store.topic("jobs"), store.topic("results")
-            jobs.append_many([b"a", b"b", b"c"])
-            with store.consumer_group("billing", jobs, enable_auto_commit=False) as group:
-                assert len(group.poll(max_records=2, timeout=30)) == 2
-                with store.transaction(group) as transaction:
-                    transaction.send(results, b"committed")
-            with store.transaction() as transaction:
-                transaction.send(results, b"aborted")
-                transaction.abort()
-            with store.share_group("workers", jobs) as workers:
-                workers.accept(workers.poll(max_records=1, timeout=30)[0])
-        if schema >= COMPACTION:
-            table = store.topic("table", cleanup_policy="compact", key_index=True)
-            for number in range(10):
-                table.append(b"%d" % number, key=b"%d" % (number % 3))
-            table.append(None, key=b"0")
-            orders.delete_records({1: 2})
-            store.compact()
-        if schema >= DELAYS:
-            store.topic("mails").append(b"later", deliver_at=DUE)
+        jobs, results = store.topic("jobs"), store.topic("results")
+        jobs.append_many([b"a", b"b", b"c"])
+        with store.consumer_group("billing", jobs, enable_auto_commit=False) as group:
+            assert len(group.poll(max_records=2, timeout=30)) == 2
+            with store.transaction(group) as transaction:
+                transaction.send(results, b"committed")
+        with store.transaction() as transaction:
+            transaction.send(results, b"aborted")
+            transaction.abort()
+        with store.share_group("workers", jobs) as workers:
+            workers.accept(workers.poll(max_records=1, timeout=30)[0])
+        table = store.topic("table", cleanup_policy="compact", key_index=True)
+        for number in range(10):
+            table.append(b"%d" % number, key=b"%d" % (number % 3))
+        table.append(None, key=b"0")
+        orders.delete_records({1: 2})
+        store.compact()
+        store.topic("mails").append(b"later", deliver_at=DUE)
 
 
 def write_archive(revision: str) -> None:
@@ -60,7 +55,7 @@ def write_archive(revision: str) -> None:
 
     name = f"format-{superblock.FORMAT_VERSION}-schema-{index.SCHEMA}-{revision}.tar.xz"
     for layout in LAYOUTS:
-        fill(f"stores/{layout}", index.SCHEMA)
+        fill(f"stores/{layout}")
     with tarfile.open(ARCHIVES / name, "x:xz") as archive:
         for path in sorted(Path("stores").rglob("*")):
             if path.is_file() and not any(part.endswith(("run", "-lock")) for part in path.parts):

@@ -615,8 +615,7 @@ def _locks_of(row: bytes | None) -> list[Lock]:
             if at > len(row) or first > last:
                 return []
             # a lock from another boot has expired: time 1 lets it time out, so that its delivery counts
-            if owner:  # earlier versions kept delays here
-                locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
+            locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

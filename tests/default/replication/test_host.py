@@ -17,6 +17,7 @@ from kafkalite.replication.connection import COPY, HELLO, Message, connect, fact
 from kafkalite.replication.etcd import Found
 from kafkalite.replication.host import Host, ask_host
 from kafkalite.replication.record import LeadershipRecord
+from kafkalite.replication.versions import own_versions
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 
@@ -69,7 +70,9 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
     etcd = Mock()
     etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     stranger = Mock()
-    assert not host._is_copied(stranger, Message(HELLO, epoch, body=facts(leader="b:1", store="id")), etcd)
+    assert not host._is_copied(
+        stranger, Message(HELLO, epoch, body=facts(versions=own_versions(), leader="b:1", store="id")), etcd
+    )
     assert not stranger.send.called
 
 
@@ -115,7 +118,7 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
         waiting = pool.submit(host._receive_copy, etcd)
         until(lambda: ask_host(host.members["a"]))
         with contextlib.closing(connect(("127.0.0.1", port + 1), 60)) as leader:
-            leader.send(Message(HELLO, 2, body=facts(leader="b:1", store="id")))
+            leader.send(Message(HELLO, 2, body=facts(versions=own_versions(), leader="b:1", store="id")))
             leader.receive()
             leader.send(Message(COPY, 2))
             until((tmp_path / "store-received").exists)

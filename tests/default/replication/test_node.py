@@ -215,7 +215,7 @@ def test_a_greeting_of_gigabytes_is_not_waited_for(peer: Connection) -> None:
 def test_the_leader_of_another_store_is_told_no_epoch(node: Node, peer: Connection) -> None:
     """It would end its own."""
     node._promise(5)
-    peer.send(Message(HELLO, 1, body=facts(leader="b:1", store="another")))
+    peer.send(Message(HELLO, 1, body=facts(versions=own_versions(), leader="b:1", store="another")))
     with pytest.raises(ConnectionError):
         peer.receive()
 
@@ -224,12 +224,12 @@ def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(node: Node, peer: Con
     """After the highest possible one, nobody could lead any more."""
     store = node.engine.journal.store_id.hex()
     node.record = LeadershipRecord(7, "b:1", ["b:1", "c:1"], "", store)
-    peer.send(Message(HELLO, (1 << 64) - 1, body=facts(leader="b:1", store=store)))
+    peer.send(Message(HELLO, (1 << 64) - 1, body=facts(versions=own_versions(), leader="b:1", store=store)))
     with pytest.raises(ConnectionError):
         peer.receive()
     assert node.epoch == 0
     with contextlib.closing(connect(listening.getsockname(), 3)) as leader:
-        leader.send(Message(HELLO, 7, body=facts(leader="nobody", store=store)))
+        leader.send(Message(HELLO, 7, body=facts(versions=own_versions(), leader="nobody", store=store)))
         assert leader.receive().kind == TAIL
     assert node.epoch == 7
 
@@ -289,13 +289,15 @@ def test_a_leader_that_reaches_a_follower_is_not_isolated(node: Node, manual_clo
 def test_a_follower_without_etcd_names_the_leader_that_it_follows(node: Node, peer: Connection) -> None:
     store = node.engine.journal.store_id.hex()
     node.record = LeadershipRecord(1, "b:1", ["a:1", "b:1"], "", store)
-    peer.send(Message(HELLO, 2, body=facts(leader="c:1", store=store)))
+    peer.send(Message(HELLO, 2, body=facts(versions=own_versions(), leader="c:1", store=store)))
     assert peer.receive().kind == TAIL
     assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)
 
 
 def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(node: Node, listening: Mock) -> None:
-    hello = Message(HELLO, 1, body=facts(leader="nobody", store=node.engine.journal.store_id.hex()))
+    hello = Message(
+        HELLO, 1, body=facts(versions=own_versions(), leader="nobody", store=node.engine.journal.store_id.hex())
+    )
     for got_damage in (False, True):
         with contextlib.closing(connect(listening.getsockname(), 60)) as leader:
             leader.send(hello)
@@ -366,7 +368,9 @@ def test_a_leader_sends_nothing_to_an_incompatible_follower(node: Node, caplog: 
 
 def test_a_leader_of_the_previous_epoch_is_refused(node: Node, peer: Connection) -> None:
     node._promise(5)
-    peer.send(Message(HELLO, 4, body=facts(leader="b:1", store=node.engine.journal.store_id.hex())))
+    peer.send(
+        Message(HELLO, 4, body=facts(versions=own_versions(), leader="b:1", store=node.engine.journal.store_id.hex()))
+    )
     assert peer.receive()[:2] == (REFUSED, 5)
 
 
@@ -389,7 +393,11 @@ def followers(node: Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Conn
         for name, port in ports.items():
             connections.append(one := stack.enter_context(contextlib.closing(Connection(port.accept()[0], 60))))
             one.receive()
-            one.send(Message(TAIL, 2, body=facts(copy=f"{name}:1", boundaries=[node.leader.rules.end])))
+            one.send(
+                Message(
+                    TAIL, 2, body=facts(versions=own_versions(), copy=f"{name}:1", boundaries=[node.leader.rules.end])
+                )
+            )
             acknowledge(node, one)
         until(lambda: node.is_leading)
         yield connections

@@ -7,11 +7,12 @@ import pytest
 from click.testing import CliRunner
 
 from kafkalite.cli import cluster
+from kafkalite.replication.versions import own_versions
 
 
 def host(name: str, role: str = "follower", **changes: Any) -> dict[str, Any]:
     healthy = {"epoch": 2, "copies_in_sync": ["a:1", "b:1", "c:1"], "is_damaged": False, "problem": ""}
-    return {"copy": f"{name}:1", "role": role, **healthy, **changes}
+    return {"copy": f"{name}:1", "role": role, "versions": own_versions(), **healthy, **changes}
 
 
 @pytest.mark.parametrize(

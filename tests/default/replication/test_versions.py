@@ -1,6 +1,5 @@
 """Which releases replicate together, and what a replacement refuses. The soak tier runs both under load."""
 
-import json
 from typing import Any
 from unittest.mock import Mock
 
@@ -13,6 +12,7 @@ from kafkalite.replication.member import parse_peers
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.status import summarize
 from kafkalite.replication.versions import PROTOCOL, own_versions, refusal
+from kafkalite.version import __version__
 from tests.default.replication.test_status import host
 
 OLD_ADDRESSES = {name: [name, 9092] for name in "abc"}
@@ -27,7 +27,7 @@ def later(**changes: int) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("facts", "upgrade"),
     [
-        ({}, ""),
+        ({}, "b"),
         (later(min_protocol=PROTOCOL), ""),
         (later(min_protocol=PROTOCOL + 1), "a"),
         (later(format=2), "a"),
@@ -39,19 +39,14 @@ def test_a_refusal_names_the_host_to_upgrade(facts: dict[str, Any], upgrade: str
 
 
 def test_status_shows_versions_and_which_host_to_upgrade() -> None:
-    rows = summarize({"a": host("a", "leader", **later(min_protocol=2)), "b": host("b"), "c": {}})
+    rows = summarize({"a": host("a", "leader", **later(min_protocol=PROTOCOL + 1)), "b": host("b"), "c": {}})
     assert [row.version for row in rows] == [
         f"9.0 (protocol {PROTOCOL + 2}, format 1)",
-        "unknown (protocol 1, format 1)",
+        f"{__version__} (protocol {PROTOCOL}, format 1)",
         None,
     ]
     assert not rows[0].problem
     assert "upgrade b" in rows[1].problem
-
-
-def test_the_record_has_only_the_fields_of_protocol_1_until_a_host_is_replaced() -> None:
-    value = json.loads(json.dumps(LeadershipRecord(1, "a:1", ["a:1"], "", "store").to_write()))
-    assert value.keys() == {"epoch", "leader", "in_sync", "term", "store", "nonce"}
 
 
 def replaced(monkeypatch: pytest.MonkeyPatch, peers: str, in_sync: str, changes: dict[str, Any], etcd: Mock) -> None:
@@ -76,8 +71,6 @@ def test_one_write_moves_the_host_and_removes_its_replica(monkeypatch: pytest.Mo
         (NEW_PEERS, "abc", {"c": {}}, NotEnoughReplicasError, "are a:1, and"),
         (NEW_PEERS, "abc", {"c": host("c", copy="c:2")}, NotEnoughReplicasError, "are a:1, and"),
         (NEW_PEERS, "abc", {"c": host("c", is_damaged=True)}, NotEnoughReplicasError, "are a:1, and"),
-        (NEW_PEERS, "abc", {"c": host("c")}, ConfigError, "release of c"),
-        (NEW_PEERS, "abc", {"b": host("b")}, ConfigError, "release of b"),
         ("a=a,b=b,c=c", "abc", {}, ConfigError, "same address needs no command"),
         ("a=a,b=new,c=c,d=d", "abc", {}, ConfigError, "nothing else"),
         ("a=a,c=c,d=new", "abc", {}, ConfigError, "lacks 'b'"),

@@ -8,17 +8,16 @@ import pytest
 from kafkalite.errors import UnknownTopicError
 from kafkalite.storage import index, segment, superblock
 from tests.conftest import OpenStore
-from tests.kit.golden_stores import ARCHIVES, COMPACTION, DELAYS, DUE, GROUPS, LAYOUTS, TIMESTAMP_MS
+from tests.kit.golden_stores import ARCHIVES, DUE, LAYOUTS, TIMESTAMP_MS
 
 STORES = {path: (int(path.name.split("-")[1]), int(path.name.split("-")[3])) for path in sorted(ARCHIVES.iterdir())}
 """The format and the index schema of each archive."""
 
 
-def test_each_format_and_index_schema_has_a_golden_store() -> None:
+def test_the_current_format_and_index_schema_have_a_golden_store() -> None:
     hint = "commit the change, and run `python tests/kit/golden_stores.py HEAD`"
     assert segment.FORMAT_VERSION == superblock.FORMAT_VERSION
-    assert {found for found, _ in STORES.values()} == set(range(1, superblock.FORMAT_VERSION + 1)), hint
-    assert {schema for _, schema in STORES.values()} == set(range(1, index.SCHEMA + 1)), hint
+    assert (superblock.FORMAT_VERSION, index.SCHEMA) in STORES.values(), hint
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
@@ -36,22 +35,18 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     (first,) = orders.read(0)
     assert (first.key, first.value, first.timestamp_ms) == (b"alice", b"first", TIMESTAMP_MS)
     assert list(first.headers) == [("trace", b"\x01")]
-    start = 2 if schema >= COMPACTION else 0
-    assert [(one.offset, one.value) for one in orders.read(1)] == [(one, b"%d" % one) for one in range(start, 5)]
+    assert [(one.offset, one.value) for one in orders.read(1)] == [(one, b"%d" % one) for one in range(2, 5)]
     assert orders.append(b"new", partition=1).offset == 5
     with pytest.raises(UnknownTopicError):
         store.topic("deleted", create=False)
-    if schema >= GROUPS:
-        assert [one.value for one in store.topic("results").read()] == [b"committed"]
-        with store.consumer_group("billing", "jobs") as group:
-            assert [one.value for one in group.records(until="end")] == [b"c"]
-        with store.share_group("workers", "jobs") as workers:
-            assert sorted(one.offset for one in workers.records(until="end")) == [1, 2]
-    if schema >= COMPACTION:
-        table = store.topic("table")
-        assert [(one.offset, one.value) for one in table.read() if one.value] == [(7, b"7"), (8, b"8")]
-        assert {one.key: one.value for one in table.items()} == {b"1": b"7", b"2": b"8"}
-    if schema >= DELAYS:
-        mails = store.topic("mails")
-        assert [(one.deliver_at, one.value) for one in mails.scheduled()] == [(DUE, b"later")]
-        assert not list(mails.read())
+    assert [one.value for one in store.topic("results").read()] == [b"committed"]
+    with store.consumer_group("billing", "jobs") as group:
+        assert [one.value for one in group.records(until="end")] == [b"c"]
+    with store.share_group("workers", "jobs") as workers:
+        assert sorted(one.offset for one in workers.records(until="end")) == [1, 2]
+    table = store.topic("table")
+    assert [(one.offset, one.value) for one in table.read() if one.value] == [(7, b"7"), (8, b"8")]
+    assert {one.key: one.value for one in table.items()} == {b"1": b"7", b"2": b"8"}
+    mails = store.topic("mails")
+    assert [(one.deliver_at, one.value) for one in mails.scheduled()] == [(DUE, b"later")]
+    assert not list(mails.read())

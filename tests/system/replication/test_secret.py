@@ -18,7 +18,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.replication.connection import HELLO, Message, accept, connect
 from kafkalite.replication.etcd import Unanswered, existing_etcd
 from kafkalite.replication.host import Host, ask
-from kafkalite.replication.secret import BEGIN, Secret, make_secret
+from kafkalite.replication.secret import Secret, make_secret
 from tests.default.server.kit import produce, sent
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
@@ -148,7 +148,7 @@ def test_missing_files_for_etcd_are_named(tmp_path: Path, monkeypatch: pytest.Mo
         existing_etcd(["https://127.0.0.1:2379"])
 
 
-def test_only_a_secret_with_an_authority_can_be_extended(secret: Secret, tmp_path: Path) -> None:
+def test_a_secret_can_be_extended_to_another_address(secret: Secret, tmp_path: Path) -> None:
     """A client that has only the first certificate accepts a host at the new address."""
     make_secret(str(tmp_path / "new.pem"), ["10.0.0.9"], secret)
     client = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
@@ -158,6 +158,3 @@ def test_only_a_secret_with_an_authority_can_be_extended(secret: Secret, tmp_pat
         accepted = pool.submit(server.wrap_socket, two, server_side=True)
         with client.wrap_socket(one, server_hostname="10.0.0.9"):
             accepted.result().close()
-    (tmp_path / "earlier.pem").write_text(secret.path.read_text().rpartition(BEGIN)[0])
-    with pytest.raises(ConfigError, match="earlier release"):
-        make_secret(str(tmp_path / "refused.pem"), ["10.0.0.9"], Secret(tmp_path / "earlier.pem"))
