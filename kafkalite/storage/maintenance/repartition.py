@@ -45,13 +45,14 @@ from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import sealed_like
-from kafkalite.formats.schemas.group_records import ShareGroupStatePartitionMetadata
+from kafkalite.formats.schemas.group_records import ShareGroupMetadata, ShareGroupStatePartitionMetadata
 from kafkalite.formats.schemas.internal_records import (
     OffsetCommit,
     OffsetCommits,
     ShareSnapshot,
     TransactionLog,
     decode,
+    group_prefix,
 )
 from kafkalite.storage import catalog, catalog_changes, delayed, internal, key_index, opening, replacement
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -389,6 +390,11 @@ class _Groups:
             if isinstance(found, ShareSnapshot) and found.topic_id == topic.topic_id:
                 self._shares[found.group_id][found.partition] = found
                 self._removed[SHARE_LOG].append((found.key(), None))
+        for found in _states(engine, OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2)):
+            if isinstance(found, ShareGroupMetadata):  # acquiring records creates locks, but no state
+                prefix = group_prefix(ShareSnapshot, found.group_id) + topic.topic_id
+                if engine.read(Snapshot.locked_share_partitions, prefix):
+                    self._shares.setdefault(found.group_id, {})
         for source in sources:
             for group_id, offsets in self._offsets.items():
                 committed = offsets.get(source.partition)

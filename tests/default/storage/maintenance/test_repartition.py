@@ -14,6 +14,7 @@ from kafkalite import Store, TopicPartition, errors
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.formats.records import control, native
+from kafkalite.formats.schemas.internal_records import ShareSnapshot
 from kafkalite.server.partition_log import PartitionLogs, Produced
 from kafkalite.storage import index, opening
 from kafkalite.storage.maintenance import published
@@ -280,6 +281,17 @@ def test_a_share_group_with_a_waiting_retry_is_refused(site: Site) -> None:
     site.store.topic("t").delete_records({0: 1})
     site.repartition(2)
     assert site.store.admin.groups()[0].lag == 0
+
+
+def test_a_share_group_whose_member_died_with_its_first_records_is_refused(site: Site) -> None:
+    fill(site.store.topic("t"), 2)
+    with site.store.share_group("g", "t"):
+        pass
+    key = ShareSnapshot.key_of(group_id="g", topic_id=site.store.topic("t")._state.topic_id, partition=0)
+    engine = engine_of(site.store)
+    engine.locks.write.holding(1, engine.index.write, lambda transaction: transaction.put(index.LOCKS + key, bytes(16)))
+    with pytest.raises(errors.GroupNotEmptyError, match="offset 0"):
+        site.repartition(2)
 
 
 def test_a_partition_without_a_committed_offset_is_unfinished(site: Site) -> None:
