@@ -94,7 +94,8 @@ def test_groups_have_exactly_the_metadata_that_was_committed(store: kafkalite.St
 
 
 @pytest.mark.parametrize(
-    "command", ["check", "repair", "vacuum", "compact", "log dump", "backup URL b.klite", "copy URL b.klite"]
+    "command",
+    ["check", "repair", "vacuum", "compact", "log dump", "backup URL b.klite", "topic repartition URL t -p 2"],
 )
 def test_operations_on_files_refuse_a_url(target: str, command: str) -> None:
     if not target.startswith("kafka://"):
