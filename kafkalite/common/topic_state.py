@@ -49,8 +49,8 @@ class TopicState:
     """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
-        "created_ms", "epoch", "extents", "grown", "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "name",
-        "overrides", "settings", "topic_id",
+        "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents", "has_append_rules",
+        "is_compacted", "is_unchosen", "log_ids", "name", "overrides", "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -63,7 +63,10 @@ class TopicState:
     def update(self, value: Mapping[str, Any]) -> None:
         """Update what may change while the topic exists."""
         self.extents: list[list[int]] = value["logs"]
-        self.grown: list[list[int]] = value.get("grown", [])
+        self.earlier_end_offsets: list[list[int]] = value.get("grown", [])
+        """The end offsets of all partitions each time that more were added. A repartition orders records by them."""
+        self.added_start_offset: int = value.get("added_start", 0)
+        """Where added partitions start: above 0 if a repartition has removed some, so that no offset is reused."""
         self.is_unchosen: bool = value.get("unchosen", False)
         self.overrides: dict[str, Any] = value["settings"]
         self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)

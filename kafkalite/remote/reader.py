@@ -318,10 +318,10 @@ class KafkaReader:
         for name, source in self._sources.items():
             if source.grows:
                 count = self._topics.current(source.topic).partition_count
-                added = [(name, number) for number in range(count) if (name, number) not in self._unfinished]
-                self._unfinished |= dict.fromkeys(added, (0, None))
-                if added:
-                    consumer.incremental_assign([TopicPartition(*partition_key, 0) for partition_key in added])
+                if added := [number for number in range(count) if (name, number) not in self._unfinished]:
+                    starts = {number: ends[0] for number, ends in self._topics.bounds(source.topic, added).items()}
+                    self._unfinished |= {(name, number): (start, None) for number, start in starts.items()}
+                    consumer.incremental_assign([TopicPartition(name, *one) for one in starts.items()])
 
 
 class TableReader:

@@ -7,6 +7,7 @@ value removes the fact. Keys and values are msgpack:
     ["topic", name]       {"id": bin 16, "logs": [[first log id, count], …], "settings": {…}, "created_ms": int};
                           "unchosen": true as well until a caller has chosen a number of partitions;
                           "grown": the end offsets of its partitions whenever more were added to a non-empty topic;
+                          "added_start": the first offset of added partitions, if a repartition has removed some;
                           "settings" has only those that were set explicitly
     ["group", digest]     [group id, {setting: value, …}]: a group's configuration (`group_config`)
     ["store"]             {setting: value, …}, all of them
@@ -59,6 +60,7 @@ def topic_fact(
     *,
     is_unchosen: bool = False,
     grown: Sequence[Sequence[int]] = (),
+    added_start: int = 0,
 ) -> Fact:
     """Return the record that creates or changes a topic; raises `ConfigError` for contradictory settings."""
     config.check_topic(settings)
@@ -72,6 +74,8 @@ def topic_fact(
         value["unchosen"] = True
     if grown:
         value["grown"] = grown
+    if added_start:
+        value["added_start"] = added_start
     return ("topic", name), value
 
 

@@ -8,6 +8,7 @@ from kafkalite import config
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
+from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.snapshot import Snapshot
@@ -72,15 +73,19 @@ def _changed(
     is_unchosen: bool = False,
 ) -> list[Append]:
     """Return the records that change a topic's settings, and add `added` partitions."""
-    extents, grown, next_log = topic.extents, topic.grown, []
+    extents, grown, facts = topic.extents, topic.earlier_end_offsets, []
     if added:
         first, fact = new_logs(snapshot, path, topic.name, added)
-        extents, next_log = catalog.extended(extents, first, added), [fact]
+        extents, facts = catalog.extended(extents, first, added), [fact]
+        if topic.added_start_offset:
+            facts += [catalog.start_fact(one, topic.added_start_offset) for one in range(first, first + added)]
         if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
             grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalog.MAX_GROWN :]
     merged = config.changed(topic.overrides, settings)
-    fact = catalog.topic_fact(topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown)
-    return _appends(fact, *next_log)
+    fact = catalog.topic_fact(
+        topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown, added_start=topic.added_start_offset
+    )
+    return _appends(fact, *facts)
 
 
 def new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalog.Fact]:
@@ -99,4 +104,5 @@ def _has_records(snapshot: Snapshot, topic: TopicState) -> bool:
 
 
 def _appends(*facts: catalog.Fact) -> list[Append]:
-    return [Append(CATALOG_LOG, catalog.batch_of(facts))]
+    firsts = range(0, len(facts), MAX_BATCH_RECORDS)
+    return [Append(CATALOG_LOG, catalog.batch_of(facts[first : first + MAX_BATCH_RECORDS])) for first in firsts]

@@ -560,7 +560,7 @@ class Engine:
             known.settings, known.extents, known.log_ids = found.settings, found.extents, found.log_ids
             known.is_unchosen, known.is_compacted, known.epoch = found.is_unchosen, found.is_compacted, found.epoch
             known.overrides, known.has_append_rules = found.overrides, found.has_append_rules
-            known.grown = found.grown
+            known.earlier_end_offsets = found.earlier_end_offsets
             return known
         self._topics[name] = found
         return found

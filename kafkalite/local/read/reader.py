@@ -144,8 +144,8 @@ class LocalReader:
     def _grow(self) -> None:
         """Follow new partitions from their beginning."""
         for number, (source, known) in enumerate(self._growing):
-            count = source.topic.partition_count
-            self._readers += [PartitionReader(self._engine, source, partition, 0) for partition in range(known, count)]
+            count, start = source.topic.partition_count, source.topic.added_start_offset
+            self._readers += [PartitionReader(self._engine, source, added, start) for added in range(known, count)]
             self._growing[number] = (source, count)
 
     def _has_more(self) -> bool:

@@ -18,7 +18,7 @@ import os
 from base64 import urlsafe_b64encode
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import merge
 from itertools import pairwise
@@ -54,6 +54,7 @@ from kafkalite.formats.schemas.internal_records import (
     decode,
     group_prefix,
 )
+from kafkalite.model import Progress
 from kafkalite.storage import catalog, catalog_changes, delayed, internal, key_index, opening, replacement
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import OwnWrite
@@ -80,7 +81,6 @@ FINISHED: Final = 2, 4
 SQL_TOPIC: Final = "_sql"
 """Has the definitions of queries (`sql.catalog`), and the column types of topics (`formats.tables.declared`)."""
 
-Progress = Callable[[int, int], object]
 _Record = tuple[int, int, bytes | None, bytes | None, HeaderTuple]
 """A row of `Columns`: offset, timestamp, key, value and headers."""
 
@@ -222,7 +222,8 @@ class _Source:
 
     def ranges(self) -> Iterator[_Range]:
         """Yield the offsets in order: batch by batch, or record by record where compaction has joined batches."""
-        generations = [ends[self.partition] if self.partition < len(ends) else 0 for ends in self._topic.grown]
+        earlier = self._topic.earlier_end_offsets
+        generations = [ends[self.partition] if self.partition < len(ends) else 0 for ends in earlier]
         first = self.start
         for row in published.forward(self._engine, self._log_id):
             end = row.last_offset + 1
@@ -291,7 +292,8 @@ def _reserve(engine: Engine, old: TopicState, partitions: int, start: int) -> tu
     first, next_log = engine.read(catalog_changes.new_logs, engine.place.path, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
     engine.commit(OwnWrite([Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]))
-    fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides)
+    added_start = start if partitions < old.partition_count else old.added_start_offset
+    fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides, added_start=added_start)
     return TopicState(old.name, fact[1], -1), fact
 
 

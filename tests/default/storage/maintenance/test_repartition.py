@@ -218,6 +218,19 @@ def test_old_offsets_are_out_of_range(site: Site) -> None:
             topic.read(0, start=ends[0])
 
 
+def test_a_removed_partition_that_is_added_again_does_not_reuse_its_offsets(site: Site) -> None:
+    site.store.topic("t", partitions=3).append_many([b"old"] * 5, partition=2)
+    site.repartition(1)
+    topic = site.repartition(2)
+    following = topic.read(start="latest", until=None, timeout=5)
+    topic.alter(retention_ms=-1)
+    topic.alter(partitions=3)
+    assert min(topic.append_many([b"new"] * 5, partition=2)[2]) > 5
+    assert next(following).value == b"new"
+    with pytest.raises(errors.OffsetOutOfRangeError):
+        topic.read(2, start=3)
+
+
 def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStore, tmp_path: Path) -> None:
     fill(site.store.topic("t"), 70)
     topic = site.repartition(20)
