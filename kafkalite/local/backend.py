@@ -33,7 +33,7 @@ from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
-from kafkalite.storage import delayed
+from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.schedule import cleaner_of
@@ -175,13 +175,13 @@ class LocalTopics:
         """A store supports every setting."""
 
     def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
-        return self._engine.create_topic(name, partitions, settings)
+        return catalog_changes.create_topic(self._engine, name, partitions, settings)
 
     def choose_partitions(self, topic: TopicState, partitions: int) -> None:
-        self._engine.choose_partitions(topic, partitions)
+        catalog_changes.choose_partitions(self._engine, topic, partitions)
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
-        alter = partial(self._engine.alter_topic, topic, settings, partitions)
+        alter = partial(catalog_changes.alter_topic, self._engine, topic, settings, partitions)
         if settings.get("key_index") and not self.current(topic).settings["key_index"]:
             from kafkalite.common.encoder import TopicEncoder
             from kafkalite.formats.serde import resolve, resolve_key
@@ -196,7 +196,7 @@ class LocalTopics:
         from kafkalite.local.groups.admin import forget_topic
 
         topic_id = self.get(name).topic_id
-        self._engine.delete_topic(name, lambda snapshot: forget_topic(snapshot, name, topic_id))
+        catalog_changes.delete_topic(self._engine, name, lambda snapshot: forget_topic(snapshot, name, topic_id))
         cleaner_of(self._engine).free_space()
 
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
@@ -235,7 +235,7 @@ class LocalAdmin:
         return self._engine.settings()
 
     def alter(self, settings: Mapping[str, Any]) -> None:
-        self._engine.alter(settings)
+        catalog_changes.alter_store(self._engine, settings)
         keep_clean(self._engine)
 
     def flush(self, timeout: float | None) -> None:

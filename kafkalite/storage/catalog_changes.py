@@ -1,71 +1,127 @@
-"""The records that create, alter and delete topics. Each function runs under the write lock, in `Engine.decide`."""
+"""Changes to the catalog: creating, altering and deleting topics, and altering the store. Each is one commit."""
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from kafkalite import config
 from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import TopicState
+from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.storage import catalog, index
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.commit import Decide
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
+from kafkalite.system.shared_page import ARMED_MASK
 
 
-def create_topic(
-    snapshot: Snapshot, path: Path, name: str, partitions: int | None, settings: Mapping[str, Any]
-) -> list[Append]:
-    """Create a topic, unless it exists. `path` names the store in errors."""
-    if snapshot.topic(name) is not None:
-        return []
-    count = partitions or 1
-    first, next_log = new_logs(snapshot, path, name, count)
-    return _appends(catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
+def create_topic(engine: Engine, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+    """Create a topic, or return the one that another process has just created.
+
+    With `partitions=None` it has one, until `choose_partitions` is called.
+    """
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        if snapshot.topic(name) is not None:
+            return []
+        count = partitions or 1
+        first, next_log = new_logs(snapshot, engine, name, count)
+        return _appends(catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
+
+    check_name(name)
+    engine.decide(decide)
+    return engine.topic(name)
 
 
 def alter_topic(
-    snapshot: Snapshot, path: Path, topic: TopicState, settings: Mapping[str, Any], partitions: int | None
-) -> list[Append]:
-    """Change the settings of an up-to-date topic, and raise its number of partitions to `partitions`.
+    engine: Engine,
+    topic: TopicState,
+    settings: Mapping[str, Any],
+    partitions: int | None = None,
+    also: Change = lambda _: None,
+) -> None:
+    """Change a topic's settings, and raise its number of partitions to `partitions`. None resets a setting.
 
-    None returns a setting to its default.
+    `also` is called in the same transaction. Raises `UnknownTopicError`, `InvalidPartitionsError`.
     """
-    if partitions is None:
-        return _changed(snapshot, path, topic, 0, settings, is_unchosen=topic.is_unchosen)
-    added = topic.missing(partitions)
-    if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
-        raise InvalidPartitionsError(
-            f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to different "
-            f"partitions: use kafkalite.repartition() to move them"
+
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
+        snapshot.write(also)
+        if partitions is None:
+            return _changed(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
+        added = topic.missing(partitions)
+        if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
+            raise InvalidPartitionsError(
+                f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to "
+                "different partitions: use kafkalite.repartition() to move them"
+            )
+        return _changed(snapshot, engine, topic, added, settings)
+
+    engine.decide(decide)
+    engine.current(topic)
+    if partitions is not None:
+        engine.wakeup.poke(topic.log_ids[:1])  # readers of the whole topic wait for this log
+
+
+def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> None:
+    """Set the partition count of an empty topic, unless a caller has chosen one before.
+
+    The first call decides, in whichever process. Raises `UnknownTopicError`.
+    """
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
+        if not topic.is_unchosen or (partitions > 1 and snapshot.log_end_offset(topic.log_ids[0])):
+            return []
+        return _changed(snapshot, engine, topic, partitions - 1, {})
+
+    if topic.is_unchosen:
+        engine.decide(decide)
+        engine.current(topic)
+        engine.wakeup.poke(topic.log_ids[:1])  # as above
+
+
+def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
+    """Delete a topic. The cleaner frees its space later. Raises `UnknownTopicError`.
+
+    The records that `also` returns are appended in the same commit.
+    """
+
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        if snapshot.topic(name) is None:
+            raise UnknownTopicError(
+                f"there is no topic {name!r} in {engine.place.path}: store.topics() lists all topics"
+            )
+        return [*_appends((("topic", name), None)), *(also(snapshot) if also else ())]
+
+    log_ids = engine.topic(name).log_ids
+    engine.decide(decide)
+    engine.wakeup.poke(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
+
+
+def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
+    """Change the store's settings. A change to `durability="commit"` first flushes everything."""
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        return _appends((("store",), (index.fact(snapshot.lmdb_transaction, "store") or {}) | dict(settings)))
+
+    if engine.replica[0] and settings.get("durability", "commit") != "commit":
+        raise UnsupportedError(
+            f"{engine.place.path} is replicated, which needs durability='commit': the other replicas rely on this "
+            "one's data being on disk"
         )
-    return _changed(snapshot, path, topic, added, settings)
-
-
-def choose_partitions(snapshot: Snapshot, path: Path, topic: TopicState, partitions: int) -> list[Append]:
-    """Set the number of partitions of an empty topic, unless it was chosen before."""
-    catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
-    if not topic.is_unchosen or (partitions > 1 and snapshot.log_end_offset(topic.log_ids[0])):
-        return []
-    return _changed(snapshot, path, topic, partitions - 1, {})
-
-
-def delete_topic(snapshot: Snapshot, path: Path, name: str) -> list[Append]:
-    """Delete a topic."""
-    if snapshot.topic(name) is None:
-        raise UnknownTopicError(f"there is no topic {name!r} in {path}: store.topics() lists all topics")
-    return _appends((("topic", name), None))
-
-
-def alter_store(snapshot: Snapshot, settings: Mapping[str, Any]) -> list[Append]:
-    """Change the store's settings."""
-    return _appends((("store",), (index.fact(snapshot.lmdb_transaction, "store") or {}) | dict(settings)))
+    if settings.get("durability") == "commit":
+        engine.flush()
+    engine.decide(decide)
+    if settings.get("durability") == "commit":
+        engine.flush()
 
 
 def _changed(
     snapshot: Snapshot,
-    path: Path,
+    engine: Engine,
     topic: TopicState,
     added: int,
     settings: Mapping[str, Any],
@@ -75,7 +131,7 @@ def _changed(
     """Return the records that change a topic's settings, and add `added` partitions."""
     extents, grown, facts = topic.extents, topic.earlier_end_offsets, []
     if added:
-        first, fact = new_logs(snapshot, path, topic.name, added)
+        first, fact = new_logs(snapshot, engine, topic.name, added)
         extents, facts = catalog.extended(extents, first, added), [fact]
         if topic.added_start_offset:
             facts += [catalog.start_fact(one, topic.added_start_offset) for one in range(first, first + added)]
@@ -88,12 +144,12 @@ def _changed(
     return _appends(fact, *facts)
 
 
-def new_logs(snapshot: Snapshot, path: Path, name: str, count: int) -> tuple[int, catalog.Fact]:
+def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple[int, catalog.Fact]:
     """Return the first of `count` unused log ids, and the record that marks them as used."""
     first = index.fact(snapshot.lmdb_transaction, "next_log") or catalog.FIRST_USER_LOG
     if first + count > catalog.LOG_ID_LIMIT:
         raise UnsupportedError(
-            f"{path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
+            f"{engine.place.path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
             f"{catalog.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
         )
     return first, (("next_log",), first + count)

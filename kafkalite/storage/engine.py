@@ -17,7 +17,7 @@ import lmdb
 
 from kafkalite import config
 from kafkalite.common.operation import Append, Operation
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -31,10 +31,9 @@ from kafkalite.errors import (
     StorePermissionError,
     StoreSettingsError,
     UnknownTopicError,
-    UnsupportedError,
 )
 from kafkalite.log import Guard, log
-from kafkalite.storage import catalog, catalog_changes, checkpoint, index, opening, segment, superblock
+from kafkalite.storage import catalog, checkpoint, index, opening, segment, superblock
 from kafkalite.storage.commit import Committer, Decide, NeedsSegment
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
@@ -42,7 +41,7 @@ from kafkalite.storage.index import Positions
 from kafkalite.storage.leadership import Follows
 from kafkalite.storage.place import Place, resolve
 from kafkalite.storage.replacement import locate
-from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
@@ -569,17 +568,6 @@ class Engine:
         with self.reading, self.snapshot() as transaction:
             return catalog.topic_names(transaction)
 
-    def create_topic(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
-        """Create a topic, or return the one that another process has just created.
-
-        With `partitions=None` it has one, until `choose_partitions` is called.
-        """
-        check_name(name)
-        self.decide(
-            lambda snapshot: catalog_changes.create_topic(snapshot, self.place.path, name, partitions, settings)
-        )
-        return self.topic(name)
-
     def current(self, topic: TopicState) -> TopicState:
         """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its
         name.
@@ -587,69 +575,10 @@ class Engine:
         self.read(Snapshot.refresh, topic)
         return topic
 
-    def alter_topic(
-        self,
-        altered: TopicState,
-        settings: Mapping[str, Any],
-        partitions: int | None = None,
-        also: Change = lambda _: None,
-    ) -> None:
-        """Change settings of a topic for all processes, and raise its number of partitions to `partitions`.
-
-        `also` is called in the same transaction. Raises `UnknownTopicError`, `InvalidPartitionsError`.
-        """
-
-        def decide(snapshot: WritableSnapshot) -> list[Append]:
-            catalog.revalidate(snapshot.lmdb_transaction, altered, -1)
-            snapshot.write(also)
-            return catalog_changes.alter_topic(snapshot, self.place.path, altered, settings, partitions)
-
-        self.decide(decide)
-        self.current(altered)
-        if partitions is not None:
-            self.wakeup.poke(altered.log_ids[:1])  # readers of the whole topic wait for this log
-
-    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
-        """Set the partition count of an empty topic, unless a caller has chosen one before.
-
-        The first call decides, in whichever process. Raises `UnknownTopicError`.
-        """
-        if not topic.is_unchosen:
-            return
-        self.decide(lambda snapshot: catalog_changes.choose_partitions(snapshot, self.place.path, topic, partitions))
-        self.current(topic)
-        self.wakeup.poke(topic.log_ids[:1])  # as above
-
-    def delete_topic(self, name: str, also: Decide | None = None) -> None:
-        """Remove a topic; raises `UnknownTopicError`.
-
-        The cleaner frees their space later. The records that `also` returns are appended in the same commit.
-        """
-
-        def decide(snapshot: WritableSnapshot) -> list[Append]:
-            return [*catalog_changes.delete_topic(snapshot, self.place.path, name), *(also(snapshot) if also else ())]
-
-        log_ids = self.topic(name).log_ids
-        self.decide(decide)
-        self.wakeup.poke(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
-
     def settings(self) -> dict[str, Any]:
         """Return the store's current settings."""
         with self.reading, self.snapshot() as transaction:
             return config.defaults("store") | (index.fact(transaction, "store") or {})
-
-    def alter(self, settings: Mapping[str, Any]) -> None:
-        """Change the store's settings for all processes. A change to `commit` first flushes everything."""
-        if self.replica[0] and settings.get("durability", "commit") != "commit":
-            raise UnsupportedError(
-                f"{self.place.path} is replicated, which needs durability='commit': the other replicas rely on this "
-                "one's data being on disk"
-            )
-        if settings.get("durability") == "commit":
-            self.flush()
-        self.decide(lambda snapshot: catalog_changes.alter_store(snapshot, settings))
-        if settings.get("durability") == "commit":
-            self.flush()
 
     # Closing
 

@@ -28,7 +28,7 @@ from kafkalite.server.extensions import identified_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.topics import MAX_QUOTED, PartitionBudget, check_count
 from kafkalite.stats import PartitionStats
-from kafkalite.storage import delayed
+from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.acls import read_acls, restriction
 from kafkalite.storage.quotas import CONSUMER
 from kafkalite.storage.snapshot import Snapshot
@@ -145,13 +145,13 @@ def _create_topic(call: Call, name: str, partitions: int | None, settings: Mappi
     PartitionBudget(call.broker.topics).take(1 if partitions is None else check_count(partitions))
     checked = config.given("topic", {}, settings)
     config.check_topic(checked)
-    return call.broker.engine.create_topic(name, partitions, checked)
+    return catalog_changes.create_topic(call.broker.engine, name, partitions, checked)
 
 
 def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:
     if topic.is_unchosen:
         PartitionBudget(call.broker.topics).take(check_count(partitions) - 1)
-        call.broker.engine.choose_partitions(topic, partitions)
+        catalog_changes.choose_partitions(call.broker.engine, topic, partitions)
 
 
 def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:

@@ -22,7 +22,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage import group_config
+from kafkalite.storage import catalog_changes, group_config
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 
@@ -100,7 +100,7 @@ def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
         if altered != topic.overrides and not is_trial:
             if changes.get("key_index"):  # this builds the index, and may fail
                 call.broker.store.topic(topic.name, create=False).alter(key_index=True)
-            engine.alter_topic(topic, changes)
+            catalog_changes.alter_topic(engine, topic, changes)
     elif wanted.kind == configs.GROUP:
         overrides = find_group(wanted.name, call)
         changes = _parsed("group_config", wanted, overrides)

@@ -289,7 +289,7 @@ def _states(engine: Engine, log_id: int, prefix: bytes = b"") -> Iterator[object
 
 def _reserve(engine: Engine, old: TopicState, partitions: int, start: int) -> tuple[TopicState, catalog.Fact]:
     """Reserve logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
-    first, next_log = engine.read(catalog_changes.new_logs, engine.place.path, old.name, partitions)
+    first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
     engine.commit(OwnWrite([Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]))
     added_start = start if partitions < old.partition_count else old.added_start_offset

@@ -46,7 +46,7 @@ from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.server import ServerAdmin, ServerTopics
 from kafkalite.server.apis.admin import METHODS
-from kafkalite.storage import upload_state
+from kafkalite.storage import catalog_changes, upload_state
 from tests.conftest import OpenStore
 from tests.kit.proxy import Cut, Proxy
 
@@ -474,7 +474,7 @@ def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pyt
 
 def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
     for name in ("b", "hidden", "a"):
-        engine_of(store).create_topic(name, 1, {})
+        catalog_changes.create_topic(engine_of(store), name, 1, {})
     assert extensions.call(connection, Topics.names) == ["a", "b", "hidden", "t"]
     store.admin.add_acls(*(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", name) for name in "ab"))
     assert extensions.call(connection, Topics.names) == ["a", "b"]

@@ -15,7 +15,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse
-from kafkalite.storage import catalog, index
+from kafkalite.storage import catalog, catalog_changes, index
 from kafkalite.storage.engine import Engine
 from tests.default.storage.kit import values
 
@@ -75,25 +75,25 @@ def test_a_fact_of_a_later_version_is_kept_and_not_understood() -> None:
 
 
 def test_log_ids_are_never_given_out_twice(engine: Engine) -> None:
-    first = engine.create_topic("a", 3, {})
-    engine.delete_topic("a")
-    second = engine.create_topic("a", 2, {})
-    third = engine.create_topic("b", 1, {})
+    first = catalog_changes.create_topic(engine, "a", 3, {})
+    catalog_changes.delete_topic(engine, "a")
+    second = catalog_changes.create_topic(engine, "a", 2, {})
+    third = catalog_changes.create_topic(engine, "b", 1, {})
     ids = [*first.log_ids, *second.log_ids, *third.log_ids]
     assert ids == list(range(16, 22))
 
 
 def test_creating_what_there_is_gives_what_there_is(engine: Engine) -> None:
-    first = engine.create_topic("a", 3, {"retention_ms": 7})
+    first = catalog_changes.create_topic(engine, "a", 3, {"retention_ms": 7})
     tail = engine.index.positions().tail
-    again = engine.create_topic("a", 9, {})
+    again = catalog_changes.create_topic(engine, "a", 9, {})
     assert again.log_ids == first.log_ids
     assert engine.index.positions().tail == tail
 
 
 def test_names_come_sorted_and_internal_logs_not_at_all(engine: Engine) -> None:
     for name in ("b", "a.b", "a", "Z"):
-        engine.create_topic(name, 1, {})
+        catalog_changes.create_topic(engine, name, 1, {})
     assert engine.topic_names() == ["Z", "a", "a.b", "b"]
 
 
@@ -140,52 +140,55 @@ def test_logs_that_are_added_join_the_last_extent_or_begin_another(
 
 
 def test_growing_is_one_commit_and_moves_no_partition(engine: Engine) -> None:
-    topic, other = engine.create_topic("a", 2, {"retention_ms": 7}), engine.create_topic("b", 1, {})
+    topic, other = (
+        catalog_changes.create_topic(engine, "a", 2, {"retention_ms": 7}),
+        catalog_changes.create_topic(engine, "b", 1, {}),
+    )
     before = engine.index.positions()
-    engine.alter_topic(topic, {"compression_type": "zstd"}, 5)
+    catalog_changes.alter_topic(engine, topic, {"compression_type": "zstd"}, 5)
     after = engine.index.positions()
     assert (after.commits - before.commits, after.batches - before.batches) == (1, 1)
     assert [topic.log_id(number) for number in range(5)] == [16, 17, 19, 20, 21]
     assert topic.extents == [[16, 2], [19, 3]]
     assert (topic.settings["retention_ms"], topic.settings["compression_type"]) == (7, "zstd")
-    engine.alter_topic(topic, {}, 6)
+    catalog_changes.alter_topic(engine, topic, {}, 6)
     assert topic.extents == [[16, 2], [19, 4]]
     assert (engine.topic("b").extents, other.log_ids) == ([[18, 1]], range(18, 19))
-    assert list(engine.create_topic("c", 1, {}).log_ids) == [23]
+    assert list(catalog_changes.create_topic(engine, "c", 1, {}).log_ids) == [23]
 
 
 def test_settings_changed_after_growing_leave_the_partitions_alone(engine: Engine) -> None:
-    topic = engine.create_topic("a", 1, {})
-    engine.alter_topic(topic, {}, 3)
-    engine.alter_topic(topic, {"retention_ms": 7})
+    topic = catalog_changes.create_topic(engine, "a", 1, {})
+    catalog_changes.alter_topic(engine, topic, {}, 3)
+    catalog_changes.alter_topic(engine, topic, {"retention_ms": 7})
     assert (topic.partition_count, engine.topic("a").settings["retention_ms"]) == (3, 7)
 
 
 @pytest.mark.parametrize("count", [2, 3])
 def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: int) -> None:
-    topic = engine.create_topic("a", 3, {})
+    topic = catalog_changes.create_topic(engine, "a", 3, {})
     tail = engine.index.positions().tail
     with pytest.raises(
         InvalidPartitionsError, match=rf"'a' has 3 partitions, and partitions can only be added: .* not {count}"
     ):
-        engine.alter_topic(topic, {"retention_ms": 7}, count)
+        catalog_changes.alter_topic(engine, topic, {"retention_ms": 7}, count)
     assert (engine.current(topic).partition_count, topic.settings["retention_ms"]) == (3, -1)
     assert engine.index.positions().tail == tail
 
 
 def test_no_log_ids_left_to_grow_by(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    topic = engine.create_topic("a", 3, {})
+    topic = catalog_changes.create_topic(engine, "a", 3, {})
     monkeypatch.setattr(catalog, "LOG_ID_LIMIT", 21)
-    engine.alter_topic(topic, {}, 5)
+    catalog_changes.alter_topic(engine, topic, {}, 5)
     with pytest.raises(UnsupportedError, match="no 1 log ids left for topic 'a'"):
-        engine.alter_topic(topic, {}, 6)
+        catalog_changes.alter_topic(engine, topic, {}, 6)
     assert engine.topic("a").extents == [[16, 5]]
 
 
 def test_a_deleted_topic_does_not_grow(engine: Engine) -> None:
-    topic = engine.create_topic("a", 1, {})
-    engine.delete_topic("a")
-    engine.create_topic("a", 1, {})
+    topic = catalog_changes.create_topic(engine, "a", 1, {})
+    catalog_changes.delete_topic(engine, "a")
+    catalog_changes.create_topic(engine, "a", 1, {})
     with pytest.raises(UnknownTopicError, match="recreated"):
-        engine.alter_topic(topic, {}, 2)
+        catalog_changes.alter_topic(engine, topic, {}, 2)
     assert engine.topic("a").partition_count == 1

@@ -20,7 +20,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import index, segment
+from kafkalite.storage import catalog_changes, index, segment
 from kafkalite.storage.commit import NeedsSegment
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.frame import HEADER_SIZE
@@ -142,7 +142,7 @@ def test_an_empty_operation_succeeds(engine: Engine) -> None:
 
 
 def test_what_is_queued_is_appended_in_the_order_of_the_queue(engine: Engine) -> None:
-    engine.create_topic("t", 1, {})
+    catalog_changes.create_topic(engine, "t", 1, {})
     operations = [append(b"%d" % number) for number in range(50)]
     together(engine, *operations)
     assert [operation.offsets[0] for operation in operations] == list(range(50))
@@ -334,7 +334,7 @@ def fill(engine: Engine, left: int) -> None:
 
 @pytest.mark.parametrize("more", [-64, -16, -9, -8, -7, -1, 0, 1, 7, 8, 9, 64])
 def test_a_commit_around_the_size_of_what_is_left(engine: Engine, more: int) -> None:
-    engine.create_topic("t", 1, {})
+    catalog_changes.create_topic(engine, "t", 1, {})
     sealed = sized(room(engine) - HEADER_SIZE + more)
     before = segment.number_of(engine.index.positions().tail)
     engine.commit(Operation([Append(LOG, sealed)]))
@@ -352,7 +352,7 @@ def test_a_commit_around_the_size_of_what_is_left(engine: Engine, more: int) -> 
 
 @pytest.mark.parametrize("size", [600 * 1024, 3 << 20, 40 << 20])
 def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size: int) -> None:
-    engine.create_topic("t", 1, {})
+    catalog_changes.create_topic(engine, "t", 1, {})
     engine.commit(append(b"first"))
     engine.commit(Operation([Append(LOG, sized(size))]))
     engine.commit(append(b"last"))
@@ -362,7 +362,7 @@ def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size
 
 
 def test_a_commit_beyond_the_greatest_size_fails_alone(engine: Engine) -> None:
-    engine.alter({"max_commit_bytes": 1 << 20})
+    catalog_changes.alter_store(engine, {"max_commit_bytes": 1 << 20})
     first, large, last = append(b"1"), Operation([Append(LOG, sized(2 << 20))]), append(b"2")
     together(engine, first, large, last)
     assert isinstance(large.error, RecordTooLargeError)

@@ -10,7 +10,7 @@ from typing import Any, Self
 import pytest
 
 from kafkalite.common.operation import Append, Operation
-from kafkalite.storage import commit
+from kafkalite.storage import catalog_changes, commit
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.default.storage.kit import LOG, Fault, Killed, append, batch
@@ -39,7 +39,7 @@ def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[byt
 def test_a_leader_interrupted_at_every_step_loses_and_doubles_nothing(engine: Engine, rolls: bool) -> None:
     came = 0
     for at in range(1, 40):
-        engine.create_topic("t", 1, {})
+        catalog_changes.create_topic(engine, "t", 1, {})
         log_id = engine.topic("t").log_id(0)
         if rolls:
             fill(engine, 1000)
@@ -52,7 +52,7 @@ def test_a_leader_interrupted_at_every_step_loses_and_doubles_nothing(engine: En
             except KeyboardInterrupt:
                 came += 1
         settled(engine, operations, names)
-        engine.delete_topic("t")
+        catalog_changes.delete_topic(engine, "t")
         if len(fault.steps) < at:
             break
     assert came >= (4 if rolls else 2)
@@ -93,7 +93,7 @@ def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: 
     """With a decision in the queue a group takes only a part of it."""
     at = 1
     while True:
-        engine.create_topic("t", 1, {})
+        catalog_changes.create_topic(engine, "t", 1, {})
         log_id = engine.topic("t").log_id(0)
         names = [b"%d" % number for number in range(3)]
         operations = [append(name, log_id=log_id) for name in names]
@@ -106,7 +106,7 @@ def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: 
             settled(engine, operations, names)
         except AssertionError as error:
             raise AssertionError(f"interrupted in {interrupt.where}") from error
-        engine.delete_topic("t")
+        catalog_changes.delete_topic(engine, "t")
         if interrupt.moments < at:
             break
         at += 1
@@ -131,7 +131,7 @@ def _decided(appends: Sequence[Append]) -> Operation:
 def test_a_commit_killed_at_every_step_is_there_whole_or_not_at_all(engine: Engine, rolls: bool) -> None:
     """What the killed one leaves is written over by the next; the engine stays, as another process' would."""
     appended: list[bytes] = []
-    engine.create_topic("t", 2, {})
+    catalog_changes.create_topic(engine, "t", 2, {})
 
     def commit_both(at: int) -> None:
         if rolls:

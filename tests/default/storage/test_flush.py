@@ -14,7 +14,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
-from kafkalite.storage import index
+from kafkalite.storage import catalog_changes, index
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import Index
@@ -489,7 +489,7 @@ def test_a_failed_store_is_not_joined(path: Path, bad_disk: BadDisk) -> None:
 
 
 def test_a_batch_of_many_logs_is_published_at_once(engine: Engine) -> None:
-    engine.create_topic("t", 50, {})
+    catalog_changes.create_topic(engine, "t", 50, {})
     operation = Operation([Append(LOG + number, batch(b"x")) for number in range(50)])
     engine.committer.submit([operation], 60)
     published = engine.index.positions().published

@@ -6,7 +6,7 @@ from kafkalite.common.operation import NO_RECORD, Append
 from kafkalite.errors import UnsupportedError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL
-from kafkalite.storage import index, key_index
+from kafkalite.storage import catalog_changes, index, key_index
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.key_index import MAX_KEY_BYTES, row_key
 from tests.default.storage.kit import LOG
@@ -26,7 +26,7 @@ def test_no_two_keys_have_one_row() -> None:
 
 
 def test_the_last_record_of_a_key_counts_within_a_batch_and_behind_it(engine: Engine) -> None:
-    topic = engine.create_topic("t", 1, {"key_index": True})
+    topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1", b"2", b"3", None], keys=[b"a", None, b"a", b"b"], base_timestamp=0)
     engine.append([Append(LOG, batch, topic)])
     assert (latest(engine, b"a"), latest(engine, b"b"), latest(engine, b"c")) == (2, NO_RECORD, NO_RECORD)
@@ -35,7 +35,7 @@ def test_the_last_record_of_a_key_counts_within_a_batch_and_behind_it(engine: En
 
 
 def test_a_transaction_that_is_decided_later_is_refused(engine: Engine) -> None:
-    topic = engine.create_topic("t", 1, {"key_index": True})
+    topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1"], keys=[b"a"], base_timestamp=0, attributes=TRANSACTIONAL, producer_id=1)
     with pytest.raises(UnsupportedError, match="key_index=True does not accept transactions from Kafka clients"):
         engine.append([Append(LOG, batch, topic)])
@@ -43,7 +43,7 @@ def test_a_transaction_that_is_decided_later_is_refused(engine: Engine) -> None:
 
 
 def test_a_topic_without_the_setting_has_no_rows(engine: Engine) -> None:
-    topic = engine.create_topic("t", 1, {})
+    topic = catalog_changes.create_topic(engine, "t", 1, {})
     engine.append([Append(LOG, native.encode([b"1"], keys=[b"a"], base_timestamp=0), topic)])
     with engine.index.reading, engine.index.snapshot() as transaction:
         assert list(index.rows(transaction, index.KEYS)) == []

@@ -12,7 +12,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError, KafkaliteError, SequenceError
-from kafkalite.storage import frame, segment
+from kafkalite.storage import catalog_changes, frame, segment
 from kafkalite.storage.frame import Frame
 from kafkalite.storage.place import resolve
 from kafkalite.system import disk
@@ -141,7 +141,7 @@ def test_everything_of_the_catalog_survives(path: Path, monkeypatch: pytest.Monk
         assert store.topic("t").settings["retention_ms"] == 6
         assert store.topic("t").partition_count == 4
         assert (store.settings["durability"], store.settings["segment_bytes"]) == ("interval", 1 << 20)
-        assert engine_of(store).create_topic("new", 1, {}).log_ids[0] == LOG + 7
+        assert catalog_changes.create_topic(engine_of(store), "new", 1, {}).log_ids[0] == LOG + 7
         assert values(store) == [b"y"]
         assert store.check().ok
 
@@ -162,7 +162,7 @@ def test_partitions_that_were_added_survive(path: Path, monkeypatch: pytest.Monk
         assert state.settings["retention_ms"] == 6
         assert (values(store), values(store, "u")) == ([b"0", b"3", b"4"], [b"between"])
         store.topic("t").alter(partitions=6)
-        assert engine_of(store).create_topic("new", 1, {}).log_ids[0] == LOG + 7
+        assert catalog_changes.create_topic(engine_of(store), "new", 1, {}).log_ids[0] == LOG + 7
         assert store.check().ok
 
 

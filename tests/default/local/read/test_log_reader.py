@@ -16,7 +16,7 @@ from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, StoreFul
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import catalog
+from kafkalite.storage import catalog, catalog_changes
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
@@ -35,7 +35,7 @@ def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
 @pytest.fixture
 def topic(engine: Engine) -> TopicState:
     """A topic of batches with 1, 2 … 6 records: offsets 0 to 20."""
-    state = engine.create_topic("t", 2, {})
+    state = catalog_changes.create_topic(engine, "t", 2, {})
     for count in range(1, 7):
         engine.commit(append(*[b"%d" % count] * count, base_timestamp=count * 100))
     return state
@@ -94,7 +94,7 @@ def test_removed_offsets_are_out_of_range(engine: Engine, topic: TopicState) -> 
 
 def test_a_topic_deleted_under_a_reader(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
-    engine.delete_topic("t")
+    catalog_changes.delete_topic(engine, "t")
     with pytest.raises(UnknownTopicError, match="deleted"):
         found.next_batch()
 
@@ -128,7 +128,7 @@ def test_a_pointer_that_moved_is_followed_once_more(
 
 
 def test_more_batches_than_one_look_up_brings(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    engine.create_topic("t", 1, {})
+    catalog_changes.create_topic(engine, "t", 1, {})
     engine.commit(Operation([Append(LOG, batch(b"x")) for _ in range(100)]))
     monkeypatch.setattr(log_reader, "LOOKUP_ROWS", 7)
     assert offsets(engine, 0) == list(range(100))

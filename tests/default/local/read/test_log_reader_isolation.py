@@ -17,6 +17,7 @@ from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
+from kafkalite.storage import catalog_changes
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.system import clock
@@ -36,7 +37,7 @@ def encode(request: pytest.FixtureRequest) -> Encode:
 
 @pytest.fixture
 def topic(engine: Engine) -> TopicState:
-    return engine.create_topic("t", 1, {})
+    return catalog_changes.create_topic(engine, "t", 1, {})
 
 
 def put(engine: Engine, batch: SealedBatch) -> None:

@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreBusyError
+from kafkalite.storage import catalog_changes
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.maintenance.cleaner import Cleaner
 from kafkalite.storage.maintenance.log_start import remove_before
@@ -94,7 +95,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(gone)
         fill(kept, gone)
         fill(busy)
-        engine_of(store).delete_topic("gone")
+        catalog_changes.delete_topic(engine_of(store), "gone")
         fill(busy)
         fill(busy)
         remove_before(engine_of(store), {busy._state.log_id(0): 15})
