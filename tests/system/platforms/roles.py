@@ -33,7 +33,7 @@ def copy(path: str, until: str | None = None) -> None:
                 with store.transaction(group) as transaction:
                     for record in batch:
                         transaction.send("copies", record.value)
-            except kafkalite.CommitFailedError:  # the partition has moved to another member
+            except kafkalite.errors.FencedMemberError:  # the partition has moved to another member
                 continue
 
 
