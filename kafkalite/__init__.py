@@ -21,11 +21,11 @@ from kafkalite import errors
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.connect import connect
-from kafkalite.api.delivery import Delivery
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, Row
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
+from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import KafkaliteError, KafkaTimeoutError, OffsetConflictError, OutcomeUnknownError, StoreFullError
 from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
 from kafkalite.model import (
@@ -52,10 +52,10 @@ if TYPE_CHECKING:
     from kafkalite.api.transaction import Transaction
     from kafkalite.server.controlled import ControlledServer
     from kafkalite.server.server import Server, serve
-    from kafkalite.storage.maintenance.repair import check_store as check
-    from kafkalite.storage.maintenance.repair import repair
-    from kafkalite.storage.maintenance.repartition import repartition
-    from kafkalite.storage.maintenance.vacuum import vacuum
+    from kafkalite.storage.copy.repartition import repartition
+    from kafkalite.storage.repair.repair import check_store as check
+    from kafkalite.storage.repair.repair import repair
+    from kafkalite.storage.repair.vacuum import vacuum
 
 
 __all__ = [
@@ -120,12 +120,12 @@ _LAZY = {
     "Server": "kafkalite.server.server",
     "ShareGroup": "kafkalite.api.share_group",
     "Transaction": "kafkalite.api.transaction",
-    "check": "kafkalite.storage.maintenance.repair",
+    "check": "kafkalite.storage.repair.repair",
     "dead_letters": "kafkalite.api.dead_letters",
     "resend": "kafkalite.api.dead_letters",
-    "repair": "kafkalite.storage.maintenance.repair",
-    "repartition": "kafkalite.storage.maintenance.repartition",
-    "vacuum": "kafkalite.storage.maintenance.vacuum",
+    "repair": "kafkalite.storage.repair.repair",
+    "repartition": "kafkalite.storage.copy.repartition",
+    "vacuum": "kafkalite.storage.repair.vacuum",
     "serve": "kafkalite.server.server",
 }
 """Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""

@@ -39,7 +39,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ClosedError
 from kafkalite.storage.engine import Engine, open_engine
-from kafkalite.storage.maintenance.check import Report, check
+from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit.ledger import Reporter

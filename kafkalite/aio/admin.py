@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_thread
-from kafkalite.aio.threads import CHORES
 from kafkalite.api import admin as sync
+from kafkalite.system.loop.threads import CHORES
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store

@@ -7,11 +7,11 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack
 
 from kafkalite.aio.store import Store
-from kafkalite.aio.threads import Threads, outcome
 from kafkalite.api import store as sync
 from kafkalite.api.connect import connect as blocking_connect
 from kafkalite.config import ConfigMapping, StoreSettings
 from kafkalite.model import Durability
+from kafkalite.system.loop.threads import Threads, outcome
 
 
 def connect(

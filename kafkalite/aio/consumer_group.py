@@ -16,14 +16,14 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps
-from kafkalite.aio.threads import CALLBACKS, COMMITS
-from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
 from kafkalite.model import Record, TopicPartition
 from kafkalite.system.clock import Deadline, check_timeout
+from kafkalite.system.loop.threads import CALLBACKS, COMMITS
+from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
 V = TypeVar("V")

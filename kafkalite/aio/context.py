@@ -9,12 +9,12 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from kafkalite.aio.threads import READS, OwnThread, Threads, outcome
-from kafkalite.aio.waiting import Watch
 from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
+from kafkalite.system.loop.threads import READS, OwnThread, Threads, outcome
+from kafkalite.system.loop.waiting import Watch
 from kafkalite.system.wakeup import Sleeper
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ import functools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar
 
-from kafkalite.aio.threads import COMMITS, OwnThread, outcome
+from kafkalite.system.loop.threads import COMMITS, OwnThread, outcome
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -13,13 +13,13 @@ from typing import Any, Final, Generic, TypeVar
 
 from kafkalite.aio.context import Context
 from kafkalite.aio.steps import CANCELLED
-from kafkalite.aio.threads import OwnThread, outcome
-from kafkalite.aio.waiting import NothingYet
 from kafkalite.api.batches import RecordBatch, decode_batch, decode_records
 from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import OwnThread, outcome
+from kafkalite.system.loop.waiting import NothingYet
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -16,16 +16,16 @@ from typing import Any, Final, Self, TypeVar, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
-from kafkalite.aio.threads import call_in_loop
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
-from kafkalite.api.commit_queue import RETRY_SECONDS
-from kafkalite.api.delivery import Delivery, PendingBatch
+from kafkalite.api.writing.commit_queue import RETRY_SECONDS
+from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, Raw, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import call_in_loop
 
 K = TypeVar("K")
 V = TypeVar("V")

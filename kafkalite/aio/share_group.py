@@ -14,11 +14,11 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps
-from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
 from kafkalite.system.clock import check_timeout
+from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -13,11 +13,11 @@ from concurrent.futures import Future, wait
 from typing import Any, Final, TypeVar
 
 from kafkalite.aio.context import Context
-from kafkalite.aio.threads import COMMITS, OwnThread, outcome
-from kafkalite.aio.waiting import NothingYet
 from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import COMMITS, OwnThread, outcome
+from kafkalite.system.loop.waiting import NothingYet
 
 T = TypeVar("T")
 

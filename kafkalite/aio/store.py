@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
 from kafkalite.aio.admin import Admin
-from kafkalite.aio.batching import BatchQueue
 from kafkalite.aio.consumer_group import Callback, ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_thread
@@ -24,14 +23,12 @@ from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
 from kafkalite.aio.share_group import ShareGroup
-from kafkalite.aio.threads import CHORES, Threads, call_in_loop, outcome
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
-from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
+from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
-from kafkalite.api.subscription import given_group_settings, subscription
 from kafkalite.backend import Commit, Writer
 from kafkalite.config import (
     ConfigMapping,
@@ -42,10 +39,13 @@ from kafkalite.config import (
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import Position, Progress, Raw, Record, Until
-from kafkalite.storage.maintenance.backup import BackupReport
-from kafkalite.storage.maintenance.check import Report
-from kafkalite.storage.maintenance.cleaner import CompactReport
+from kafkalite.storage.cleaner.cleaner import CompactReport
+from kafkalite.storage.copy.backup import BackupReport
+from kafkalite.storage.repair.check import Report
 from kafkalite.system import lifecycle
+from kafkalite.system.loop.batching import BatchQueue
+from kafkalite.system.loop.threads import CHORES, Threads, call_in_loop, outcome
+from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm

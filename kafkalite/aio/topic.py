@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from kafkalite.aio.forwarding import as_lookup, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
-from kafkalite.aio.threads import CHORES
-from kafkalite.aio.waiting import nothing_yet
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
-from kafkalite.api.delays import scheduled_records
+from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.system.clock import check_timeout
+from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store

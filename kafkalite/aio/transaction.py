@@ -14,12 +14,12 @@ from typing import Any, Self, TypeVar, overload
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.steps import Steps
-from kafkalite.aio.threads import settled
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
-from kafkalite.api.delivery import Delivery
+from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.system.loop.threads import settled
 
 K = TypeVar("K")
 V = TypeVar("V")

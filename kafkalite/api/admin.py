@@ -322,7 +322,7 @@ class Admin:
 
 
 def _check_group_id(group_id: str) -> None:
-    from kafkalite.formats.schemas.internal_records import check_group_id
+    from kafkalite.formats.codec.internal_records import check_group_id
 
     check_group_id(group_id)
 

@@ -27,10 +27,10 @@ from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.batches import RecordBatch, Runs, decode_batch
+from kafkalite.api.groups.in_flight import Ending, InFlight, InFlightBatch
+from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
-from kafkalite.api.in_flight import Ending, InFlight, InFlightBatch
 from kafkalite.api.retries import Backoff
-from kafkalite.api.subscription import CHOICES, check_topics
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
@@ -54,8 +54,8 @@ from kafkalite.errors import (
     TransactionStateError,
     noted_on,
 )
+from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
-from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition

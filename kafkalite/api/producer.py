@@ -17,11 +17,19 @@ from datetime import datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
-from kafkalite.api.commit_queue import RETRY_SECONDS, CommitQueue
-from kafkalite.api.delays import due_time
-from kafkalite.api.delivery import NOT_QUEUED, Delivery, DueToken, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.api.writing.commit_queue import RETRY_SECONDS, CommitQueue
+from kafkalite.api.writing.delays import due_time
+from kafkalite.api.writing.delivery import (
+    NOT_QUEUED,
+    Delivery,
+    DueToken,
+    PendingBatch,
+    PendingGroup,
+    delivery_of,
+    tokens,
+)
 from kafkalite.common.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (

@@ -195,8 +195,8 @@ class QueryResult(Iterator[Row]):
             UnsupportedError: The query has EMIT CHANGES, or a column cannot be written exactly, such as an INTERVAL.
             OSError: The file cannot be written.
         """
-        from kafkalite.api.export import replacing  # noqa: PLC0415  (slow to import)
-        from kafkalite.api.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
+        from kafkalite.api.export.files import replacing  # noqa: PLC0415  (slow to import)
+        from kafkalite.api.export.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
 
         self._check_exportable()
         with replacing(path) as file:
@@ -220,7 +220,7 @@ class QueryResult(Iterator[Row]):
             UnsupportedError: The query has EMIT CHANGES.
             OSError: The file cannot be written.
         """
-        from kafkalite.api.export import replacing, write_csv  # noqa: PLC0415  (slow to import)
+        from kafkalite.api.export.files import replacing, write_csv  # noqa: PLC0415  (slow to import)
 
         self._check_exportable()
         with replacing(path) as file:

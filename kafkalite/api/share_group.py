@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
-from kafkalite.api.acquisitions import Acquisitions, Unacknowledged
+from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
+from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, Backoff, expires_within
-from kafkalite.api.subscription import check_dead_letter
 from kafkalite.api.topic import Topic
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
@@ -25,7 +25,7 @@ from kafkalite.backend import (
     Source,
 )
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
-from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout

@@ -39,8 +39,8 @@ from kafkalite.errors import (
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.local.files import local_engine
 from kafkalite.model import Durability, Position, Raw, Record, Until
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
@@ -52,9 +52,9 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
     from kafkalite.model import Progress
-    from kafkalite.storage.maintenance.backup import BackupReport
-    from kafkalite.storage.maintenance.check import Report
-    from kafkalite.storage.maintenance.cleaner import CompactReport
+    from kafkalite.storage.cleaner.cleaner import CompactReport
+    from kafkalite.storage.copy.backup import BackupReport
+    from kafkalite.storage.repair.check import Report
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -510,7 +510,7 @@ class Store:
             ConfigError: A setting, topic or callback is invalid.
         """
         from kafkalite.api.consumer_group import ConsumerGroup
-        from kafkalite.api.subscription import given_group_settings, subscription
+        from kafkalite.api.groups.subscription import given_group_settings, subscription
 
         self._handle.use_to_write()
         found = given_group_settings(settings, config)
@@ -669,7 +669,7 @@ class Store:
             UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use()
-        from kafkalite.storage.maintenance.check import check_open_store
+        from kafkalite.storage.repair.check import check_open_store
 
         return check_open_store(local_engine(self._backend, "check()"), progress)
 
@@ -703,7 +703,7 @@ class Store:
             UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.use()
-        from kafkalite.storage.maintenance.backup import backup
+        from kafkalite.storage.copy.backup import backup
 
         return backup(local_engine(self._backend, "backup()"), path, progress)
 
@@ -773,7 +773,7 @@ def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None)
     """Validate a producer's settings, and add the defaults."""
     found = config_table.resolved("producer", settings, dotted)
     if found["transactional_id"] is not None:
-        from kafkalite.formats.schemas.internal_records import check_transactional_id
+        from kafkalite.formats.codec.internal_records import check_transactional_id
 
         check_transactional_id(found["transactional_id"])
     return found

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records
-from kafkalite.api.delays import due_time, scheduled_records
-from kafkalite.api.delivery import NO_OFFSET
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
+from kafkalite.api.writing.delays import due_time, scheduled_records
+from kafkalite.api.writing.delivery import NO_OFFSET
 from kafkalite.backend import Backend, Commit, Reader, Source
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
@@ -503,7 +503,7 @@ class Topic(Generic[K, V]):
             UnsupportedError: The `sql` extra is missing.
         """
         try:
-            from kafkalite.api.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
+            from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
         except ModuleNotFoundError as error:
             raise UnsupportedError(missing_extra("to_arrow()", "sql", error)) from error
         return to_arrow(cast("StoreReader", self._store), self, start, until)

@@ -22,19 +22,11 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 from kafkalite.api.batches import decode_records
-from kafkalite.api.delays import due_time
-from kafkalite.api.delivery import (
-    ROW,
-    Delivery,
-    DueToken,
-    PendingBatch,
-    PendingGroup,
-    delivery_of,
-    tokens,
-)
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
-from kafkalite.api.topic_view import TopicView
+from kafkalite.api.writing.delays import due_time
+from kafkalite.api.writing.delivery import ROW, Delivery, DueToken, PendingBatch, PendingGroup, delivery_of, tokens
+from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
 from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_size, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
@@ -52,11 +44,11 @@ from kafkalite.errors import (
     noted_on,
     text_of,
 )
+from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
-from kafkalite.storage.frame import MAX_OVERHEAD
+from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 

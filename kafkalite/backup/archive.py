@@ -29,7 +29,7 @@ import zstandard
 from kafkalite.backup.bucket import BATCH, MAX_OBJECT_BYTES, Bucket, is_number, name_of
 from kafkalite.errors import BackupError, CorruptRecordError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage.maintenance.shipping import Piece
+from kafkalite.storage.copy.shipping import Piece
 from kafkalite.storage.recovery import End
 
 MAGIC: Final = b"klbackup"

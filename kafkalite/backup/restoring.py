@@ -23,7 +23,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.model import EPOCH, Progress
-from kafkalite.storage.maintenance import shipping
+from kafkalite.storage.copy import shipping
 from kafkalite.system import disk
 from kafkalite.system.clock import now_ms
 

@@ -25,12 +25,12 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import upload_state
+from kafkalite.storage.copy import shipping
+from kafkalite.storage.copy.shipping import Span
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.maintenance import shipping
-from kafkalite.storage.maintenance.shipping import Span
+from kafkalite.storage.journal import upload_state
+from kafkalite.storage.journal.upload_state import UploadState
 from kafkalite.storage.recovery import End
-from kafkalite.storage.upload_state import UploadState
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock

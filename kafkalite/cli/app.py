@@ -136,7 +136,7 @@ def show_error(error: Exception) -> None:
 
 
 COMMANDS = {
-    name: f"kafkalite.cli.{name}:{name}"
+    name: f"kafkalite.cli.commands.{name}:{name}"
     for name in (
         "acl",
         "backup",

@@ -14,13 +14,14 @@ from typing import NamedTuple
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import batch
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.storage import catalog, segment, superblock
-from kafkalite.storage.frame import Frame
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import Place
-from kafkalite.storage.replacement import locate
-from kafkalite.storage.segment import Extent, Header
-from kafkalite.storage.superblock import State, Superblock
+from kafkalite.storage import catalog
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.replacement import locate
+from kafkalite.storage.journal.segment import Extent, Header
+from kafkalite.storage.journal.superblock import State, Superblock
 from kafkalite.system import disk
 
 

@@ -129,7 +129,7 @@ def monitoring(
         return
     try:
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
-        from kafkalite.server.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
+        from kafkalite.server.http.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
     except ModuleNotFoundError as error:
         raise CommandFailedError(missing_extra("--http-port", "metrics", error)) from error
     try:

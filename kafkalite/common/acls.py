@@ -1,4 +1,4 @@
-"""The rules for the entries of access control lists, which `storage.acls` stores."""
+"""The rules for the entries of access control lists, which `storage.access.acls` stores."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address

@@ -8,7 +8,7 @@ from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.system import disk
 
 FIRST_RECEIPT_ID: Final = 7 << 60
-"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.commits`)."""
+"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.logs.commits`)."""
 
 
 NO_RECORD: Final = -1

@@ -34,9 +34,9 @@ from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import catalog_changes, delayed
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine, open_engine
-from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock, disk, permissions
 from kafkalite.system.member_file import HEARTBEAT
 from kafkalite.system.wakeup import Wait
@@ -44,7 +44,7 @@ from kafkalite.system.wakeup import Wait
 if TYPE_CHECKING:
     from kafkalite.local.transactions.transactional_id import Identity
     from kafkalite.stats import PartitionStats, Stats
-    from kafkalite.storage.maintenance.stats import PartitionWatch
+    from kafkalite.storage.stats import PartitionWatch
 
 
 def open_local(
@@ -185,7 +185,7 @@ class LocalTopics:
         if settings.get("key_index") and not self.current(topic).settings["key_index"]:
             from kafkalite.common.encoder import TopicEncoder
             from kafkalite.formats.serde import resolve, resolve_key
-            from kafkalite.storage.maintenance.key_rows import build
+            from kafkalite.storage.cleaner.key_rows import build
 
             encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
             build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
@@ -200,7 +200,7 @@ class LocalTopics:
         cleaner_of(self._engine).free_space()
 
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
-        from kafkalite.storage.maintenance.log_start import remove_before
+        from kafkalite.storage.cleaner.log_start import remove_before
 
         remove_before(self._engine, {topic.log_id(partition): offset for partition, offset in before.items()}, topic)
         cleaner_of(self._engine).free_space()
@@ -242,7 +242,7 @@ class LocalAdmin:
         self._engine.flush(timeout)
 
     def stats(self) -> "Stats":
-        from kafkalite.storage.maintenance.stats import gather
+        from kafkalite.storage.stats import gather
 
         return gather(self._engine)
 
@@ -253,7 +253,7 @@ class LocalAdmin:
         return None
 
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
-        from kafkalite.storage.maintenance.stats import PartitionWatch
+        from kafkalite.storage.stats import PartitionWatch
 
         watch = copy.copy(self._watch) or PartitionWatch(self._engine)  # a copy, so threads need no lock
         partitions = watch.poll(names)
@@ -304,36 +304,36 @@ class LocalAdmin:
     # Users and ACLs
 
     def users(self) -> list[str]:
-        from kafkalite.storage.users import user_names
+        from kafkalite.storage.access.users import user_names
 
         return user_names(self._engine)
 
     def add_user(self, name: str, password: str) -> None:
-        from kafkalite.storage.users import add_user
+        from kafkalite.storage.access.users import add_user
 
         add_user(self._engine, name, password)
 
     def delete_user(self, name: str) -> None:
-        from kafkalite.storage.users import delete_user
+        from kafkalite.storage.access.users import delete_user
 
         delete_user(self._engine, name)
 
     def acls(self) -> list[Acl]:
-        from kafkalite.storage.acls import acls_of
+        from kafkalite.storage.access.acls import acls_of
 
         return acls_of(self._engine)
 
     def add_acls(self, acls: Sequence[Acl]) -> None:
-        from kafkalite.storage.acls import add_acls
+        from kafkalite.storage.access.acls import add_acls
 
         add_acls(self._engine, acls)
 
     def delete_acls(self, acls: Sequence[Acl]) -> None:
-        from kafkalite.storage.acls import delete_acls
+        from kafkalite.storage.access.acls import delete_acls
 
         delete_acls(self._engine, frozenset(acls).__contains__)
 
     def clear_acls(self) -> None:
-        from kafkalite.storage.acls import clear_acls
+        from kafkalite.storage.access.acls import clear_acls
 
         clear_acls(self._engine)

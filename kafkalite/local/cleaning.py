@@ -1,7 +1,7 @@
 """Starts the regular cleaning of a store, including the expiration of groups, which `storage` knows nothing about."""
 
+from kafkalite.storage.cleaner.scheduler import scheduler_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.schedule import scheduler_of
 from kafkalite.system import clock
 
 

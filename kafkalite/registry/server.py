@@ -1,7 +1,7 @@
 """The registry's HTTP server, which runs in background threads of any application.
 
 Remote clients may connect under the rules of `kafkalite.serve`: with users and TLS, or with `insecure=True`.
-`server.http_server` handles authentication and per-client limits.
+`server.http.http_server` handles authentication and per-client limits.
 
 The store's ACLs for the topic `_schemas` apply: every request needs READ, and requests that change something also need
 WRITE. Registering a schema that already exists changes nothing.
@@ -21,10 +21,10 @@ from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAIL
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import Subjects
-from kafkalite.server.authorizer import ClientIdentity
-from kafkalite.server.gate import gate_of
-from kafkalite.server.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
-from kafkalite.server.tls import server_context
+from kafkalite.server.http.gate import gate_of
+from kafkalite.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
+from kafkalite.server.security.authorizer import ClientIdentity
+from kafkalite.server.security.tls import server_context
 
 PORT: Final = 8081
 """The default port of Confluent's registry."""

@@ -26,23 +26,23 @@ from kafkalite.backend import (
 from kafkalite.common.topic_state import require_key_index
 from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
-from kafkalite.formats.schemas.apis.commit import COMMIT
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
-from kafkalite.formats.schemas.apis.share_fetch import SHARE_FETCH
 from kafkalite.log import log
-from kafkalite.remote import extensions
-from kafkalite.remote.admin import KafkaAdmin
-from kafkalite.remote.cluster import KafkaCluster, hosts_of
-from kafkalite.remote.commit import CommitWriter, SharedClaim
+from kafkalite.protocol.apis.commit import COMMIT
+from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
+from kafkalite.protocol.apis.share_fetch import SHARE_FETCH
 from kafkalite.remote.connection import Connection
 from kafkalite.remote.failure import unsupported
-from kafkalite.remote.member import KafkaMember
-from kafkalite.remote.reader import KafkaReader, TableReader
-from kafkalite.remote.server import ServerAdmin, ServerTopics
-from kafkalite.remote.share_consumer import KafkaShareMember
-from kafkalite.remote.share_member import ServerShareMember
-from kafkalite.remote.topics import KafkaTopics
-from kafkalite.remote.writer import KafkaWriter, TransactionalClients
+from kafkalite.remote.kafka.admin import KafkaAdmin
+from kafkalite.remote.kafka.cluster import KafkaCluster, hosts_of
+from kafkalite.remote.kafka.member import KafkaMember
+from kafkalite.remote.kafka.reader import KafkaReader, TableReader
+from kafkalite.remote.kafka.share_consumer import KafkaShareMember
+from kafkalite.remote.kafka.topics import KafkaTopics
+from kafkalite.remote.kafka.writer import KafkaWriter, TransactionalClients
+from kafkalite.remote.native import extensions
+from kafkalite.remote.native.commit import CommitWriter, SharedClaim
+from kafkalite.remote.native.server import ServerAdmin, ServerTopics
+from kafkalite.remote.native.share_member import ServerShareMember
 from kafkalite.system.wakeup import Wait
 
 SHARE_FETCH_VERSION: Final = 2

@@ -23,18 +23,18 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     UnsupportedError,
 )
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.formats.schemas.apis.commit import COMMIT, CommitRequest
-from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest
-from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
-from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
-from kafkalite.formats.schemas.extension import error_of
-from kafkalite.formats.schemas.fields import Struct
-from kafkalite.formats.schemas.message import decode, encode
-from kafkalite.formats.schemas.request_header import RequestHeader
+from kafkalite.formats.codec.fields import Struct
+from kafkalite.formats.codec.message import decode, encode
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.protocol.apis.commit import COMMIT, CommitRequest
+from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest
+from kafkalite.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
+from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.protocol.extension import error_of
+from kafkalite.protocol.request_header import RequestHeader
 from kafkalite.remote import sasl
 from kafkalite.system import clock, disk, network
 from kafkalite.system.clock import Deadline
@@ -145,7 +145,7 @@ class Connection:
         self.leader: LeaderInfo | None = None
         """The leader's most recent report."""
         self.in_doubt: dict[tuple[int, int], tuple[int, int]] = {}
-        """For `remote.commit`: by producer id and epoch, the attempts and leader epoch of each unsettled commit."""
+        """For `native.commit`: by producer id and epoch, the attempts and leader epoch of each unsettled commit."""
         self._settings = settings
         hosts = [one.rpartition(":") for one in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.errors import KafkaliteError, NotLeaderError
-from kafkalite.formats.schemas.apis.list_offsets import (
+from kafkalite.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Retries
 from kafkalite.remote.failure import KINDS, MOVING
 

@@ -14,12 +14,13 @@ from typing import IO, Any, Final
 
 from kafkalite.api.connect import connect
 from kafkalite.log import log
-from kafkalite.storage import opening, segment, superblock
+from kafkalite.storage import opening
+from kafkalite.storage.copy.backup import parts_of, superblock_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.maintenance.backup import parts_of, superblock_of
-from kafkalite.storage.place import SUPERBLOCK_NAME, resolve
-from kafkalite.storage.superblock import State
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, resolve
+from kafkalite.storage.journal.superblock import State
 from kafkalite.system import disk, permissions
 from kafkalite.system.locks import CleanerLock
 

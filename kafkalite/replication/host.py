@@ -52,15 +52,15 @@ from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, 
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import ask, ask_host, peer_problems
 from kafkalite.replication.versions import own_versions
-from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
+from kafkalite.server.cluster_metadata import Brokers, ForwardedRequest, Replication
+from kafkalite.server.http.probe import Probe
 from kafkalite.server.monitoring import BrokerState
-from kafkalite.server.probe import Probe
 from kafkalite.server.server import Server
-from kafkalite.storage import superblock
+from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.opening import new_copy
-from kafkalite.storage.place import resolve
 from kafkalite.storage.recovery import End
-from kafkalite.storage.replacement import locate
 from kafkalite.system import disk, health
 from kafkalite.system.clock import Deadline, sleep
 

@@ -51,8 +51,8 @@ from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipR
 from kafkalite.replication.scrubber import Scrubber, verify
 from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
-from kafkalite.storage import segment
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.journal import segment
 from kafkalite.storage.recovery import End, whole_path
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline

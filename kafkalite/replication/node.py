@@ -79,12 +79,12 @@ from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipR
 from kafkalite.replication.scrubber import Scrubber
 from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
-from kafkalite.server.brokers import ForwardedRequest
+from kafkalite.server.cluster_metadata import ForwardedRequest
 from kafkalite.server.monitoring import Counters
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.follower import Follower
-from kafkalite.storage.leadership import write_leader
 from kafkalite.storage.opening import new_copy
+from kafkalite.storage.replica.follower import Follower
+from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.system import clock, health
 
 SILENCE: Final = 3.0

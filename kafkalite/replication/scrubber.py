@@ -11,10 +11,10 @@ from typing import Final
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
 from kafkalite.log import log
-from kafkalite.storage import frame, segment
+from kafkalite.storage.copy.backup import Part, parts_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.maintenance.backup import Part, parts_of
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.locks import CleanerLock
 

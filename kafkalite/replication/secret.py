@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.server.tls import server_context
+from kafkalite.server.security.tls import server_context
 from kafkalite.system import disk
 
 DAYS: Final = 36_500

@@ -7,7 +7,7 @@ Raise `PROTOCOL` when a message or the record in etcd changes, and use the chang
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from kafkalite.storage.superblock import FORMAT_VERSION
+from kafkalite.storage.journal.superblock import FORMAT_VERSION
 from kafkalite.version import __version__
 
 PROTOCOL: Final = 2

@@ -9,8 +9,8 @@ import threading
 from typing import Final
 
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.schedule import cleaner_of
 from kafkalite.system import clock
 
 CHECK_SECONDS: Final = 1.0

@@ -6,26 +6,26 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kafkalite import config
-from kafkalite.aio.batching import BatchQueue
-from kafkalite.aio.threads import APPENDS, READS, Threads
-from kafkalite.aio.waiting import Watch
 from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.apis.api_versions import ApiVersion
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.server.authorizer import Authorizer
-from kafkalite.server.brokers import Replication
-from kafkalite.server.commits import Commits
-from kafkalite.server.coordinator import GroupCoordinator
+from kafkalite.protocol.apis.api_versions import ApiVersion
+from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.server.cluster_metadata import Replication
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.faults import Faults
-from kafkalite.server.leader_epoch import NOT_LEADING
+from kafkalite.server.groups.coordinator import GroupCoordinator
+from kafkalite.server.groups.share_groups import ShareGroups
+from kafkalite.server.logs.commits import Commits
+from kafkalite.server.logs.leader_epoch import NOT_LEADING
+from kafkalite.server.logs.partition_log import PartitionLogs
+from kafkalite.server.logs.topics import ServedTopics
 from kafkalite.server.monitoring import Counters
-from kafkalite.server.partition_log import PartitionLogs
-from kafkalite.server.share_groups import ShareGroups
-from kafkalite.server.throttle import Throttle
-from kafkalite.server.topics import ServedTopics
+from kafkalite.server.security.authorizer import Authorizer
+from kafkalite.server.security.throttle import Throttle
 from kafkalite.storage import group_config
+from kafkalite.system.loop.batching import BatchQueue
+from kafkalite.system.loop.threads import APPENDS, READS, Threads
+from kafkalite.system.loop.waiting import Watch
 
 READ_TURNS: Final = 3
 """Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""

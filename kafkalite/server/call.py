@@ -4,22 +4,22 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.common.acls import CLUSTER, POSSIBLE
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import UnknownTopicError
-from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType
-from kafkalite.server.authentication import Authentication
-from kafkalite.server.authorizer import ClientIdentity, needs_administrator
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import NODE_ID, Brokers
-from kafkalite.server.classic_events import Event
+from kafkalite.server.cluster_metadata import NODE_ID, Brokers
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.faults import Injection
+from kafkalite.server.groups.classic_events import Event
+from kafkalite.server.logs.topics import MAX_QUOTED
 from kafkalite.server.request_stream import RequestStream
-from kafkalite.server.rights import OPERATIONS, REFUSALS, Rights
-from kafkalite.server.topics import MAX_QUOTED
+from kafkalite.server.security.authentication import Authentication
+from kafkalite.server.security.authorizer import ClientIdentity, needs_administrator
+from kafkalite.server.security.permissions import OPERATIONS, REFUSALS, Rights
+from kafkalite.system.loop.threads import COMMITS
 
 T = TypeVar("T")
 

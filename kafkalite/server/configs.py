@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite import config
 from kafkalite.config import INT32_MAX, SETTINGS, Scope, Setting
 from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.apis.describe_configs import DescribeConfigsSynonym as Synonym
+from kafkalite.protocol.apis.describe_configs import DescribeConfigsSynonym as Synonym
 from kafkalite.server.call import Call
 from kafkalite.system.network import host_and_port
 

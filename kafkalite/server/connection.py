@@ -10,24 +10,24 @@ import contextlib
 from collections import deque
 from typing import Any, Final, NamedTuple
 
-from kafkalite.aio.threads import READS
 from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
-from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.formats.schemas.message import Chunk
-from kafkalite.formats.schemas.request_header import decode_header
+from kafkalite.formats.codec.message import Chunk
 from kafkalite.log import log
+from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.protocol.request_header import decode_header
 from kafkalite.server import forwarding
 from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.authentication import Authentication
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.faults import Injection
 from kafkalite.server.limits import without_repeats
 from kafkalite.server.request_stream import RequestStream
-from kafkalite.storage.quotas import PRODUCER
+from kafkalite.server.security.authentication import Authentication
+from kafkalite.storage.access.quotas import PRODUCER
 from kafkalite.system import clock
+from kafkalite.system.loop.threads import READS
 
 MAX_PENDING_BYTES: Final = 1024 * 1024
 """The maximum total size of requests that are appended together."""

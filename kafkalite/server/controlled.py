@@ -8,7 +8,7 @@ from typing import Any, Final, Self, TypeVar, Unpack
 from kafkalite.api.store import Store, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings, resolved
 from kafkalite.errors import ClosedError, ConfigError, GroupNotFoundError
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.faults import Fault, Faults

@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
-from kafkalite.formats.schemas.api import Api
+from kafkalite.protocol.api import Api
 from kafkalite.server.call import Call
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import Rights
+from kafkalite.server.security.permissions import Rights
 
 Handler = Callable[[Any, Call], Awaitable[Any]]
 """Takes a request and returns its response, or None to send no response."""

@@ -1,7 +1,7 @@
 """Maps errors to Kafka's error codes. Each class in `errors.py` has one."""
 
 from kafkalite.errors import InvalidRequestError, KafkaliteError, NotLeaderError, ProducerFencedError
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 
 
 class RefusalError(KafkaliteError):

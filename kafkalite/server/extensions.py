@@ -12,12 +12,12 @@ from kafkalite.errors import (
     StorePermissionError,
     UnknownTopicError,
 )
-from kafkalite.formats.schemas.extension import Failure
-from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation
+from kafkalite.protocol.extension import Failure
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
 
 R = TypeVar("R")
 

@@ -7,13 +7,13 @@ import asyncio
 from typing import Any, NamedTuple, cast
 
 from kafkalite.errors import NotLeaderError
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.message import decode, encode
-from kafkalite.server.authorizer import ClientIdentity
+from kafkalite.formats.codec.message import decode, encode
+from kafkalite.protocol.api import Api
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import ForwardedRequest
 from kafkalite.server.call import Call
+from kafkalite.server.cluster_metadata import ForwardedRequest
 from kafkalite.server.endpoint import Endpoint
+from kafkalite.server.security.authorizer import ClientIdentity
 
 
 class _Login(NamedTuple):

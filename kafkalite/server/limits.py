@@ -6,18 +6,18 @@ Three rules bound the work of a request:
   limit closes the connection, as one above `socket.request.max.bytes` does in Kafka.
 - A resource that is named twice is handled once (`without_repeats`). So a response is no larger than the request and
   the description of the store together.
-- It runs in the thread pool of its kind (`aio.threads`). Reads never queue behind writes, and small requests never
-  queue behind large ones. A connection has one request in a pool at a time, so connections take turns.
+- It runs in the thread pool of its kind (`system.loop.threads`). Reads never queue behind writes, and small requests
+  never queue behind large ones. A connection has one request in a pool at a time, so connections take turns.
 """
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from kafkalite.aio.threads import CHORES, COMMITS, READS, SCANS
 from kafkalite.config import MIB
-from kafkalite.formats.schemas.fields import Array, Struct, fields_of
-from kafkalite.storage.journal import MAX_MAPS
+from kafkalite.formats.codec.fields import Array, Struct, fields_of
+from kafkalite.storage.journal.journal import MAX_MAPS
 from kafkalite.system import disk
+from kafkalite.system.loop.threads import CHORES, COMMITS, READS, SCANS
 
 MAX_REQUEST_ITEMS: Final = 1 << 17
 """Items of a request that lists topics and partitions."""

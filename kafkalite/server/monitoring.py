@@ -11,7 +11,7 @@ from functools import cache
 from typing import Any, Final, NamedTuple, cast
 
 from kafkalite.api.store import Store
-from kafkalite.formats.schemas.fields import Array, fields_of
+from kafkalite.formats.codec.fields import Array, fields_of
 
 BOUNDS: Final = tuple(2 ** (step / 8) for step in range(-16 * 8, 12 * 8))
 """The upper bounds of the latency buckets in seconds, 9% apart, from 15 microseconds to an hour."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final
 
-from kafkalite.formats.schemas.message import Chunk
+from kafkalite.formats.codec.message import Chunk
 from kafkalite.log import log
 
 SIZE: Final = Struct(">i")

@@ -16,22 +16,23 @@ from ipaddress import ip_address
 from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
-from kafkalite.aio.threads import call_in_loop
 from kafkalite.api.connect import connect
 from kafkalite.api.store import Store, check_writable, close_with, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.formats.schemas.apis.api_versions import ApiVersion
+from kafkalite.protocol.apis.api_versions import ApiVersion
 from kafkalite.server import forwarding
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
-from kafkalite.server.brokers import ForwardedRequest, Replication
+from kafkalite.server.cluster_metadata import ForwardedRequest, Replication
 from kafkalite.server.listener import SocketListener
-from kafkalite.server.tls import StrPath, server_context
+from kafkalite.server.security.tls import StrPath, server_context
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import disk, event_loop, lifecycle
+from kafkalite.system import disk, lifecycle
+from kafkalite.system.loop import event_loop
+from kafkalite.system.loop.threads import call_in_loop
 from kafkalite.system.network import host_and_port
 
 PORT: Final = 9092

@@ -39,7 +39,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import index
+from kafkalite.storage.index import index
 from kafkalite.system import clock, disk
 
 CATALOG_LOG: Final = 0

@@ -8,10 +8,11 @@ from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
-from kafkalite.storage import catalog, index
+from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
 from kafkalite.system.shared_page import ARMED_MASK
 

@@ -44,14 +44,16 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
-from kafkalite.storage import append_rules, catalog, frame, index, internal, key_index, segment
+from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import BatchRow, Positions, ProducerState
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.leadership import Leadership
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
+from kafkalite.storage.index.producers import known_batch, next_state
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.segment import BYTE_MASK
 from kafkalite.storage.preconditions import conflict
-from kafkalite.storage.producers import known_batch, next_state
-from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.storage.replica.leadership import Leadership
 from kafkalite.storage.snapshot import Change, WritableSnapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
@@ -561,7 +563,7 @@ class Committer:
 
 def _rows_of_records(log_id: int, batch: bytes) -> _Rows:
     """Return the rows that a batch's records set in the index, in addition to the batch's own row."""
-    return internal.rows(log_id, batch) if log_id < FIRST_USER_LOG else [*key_index.rows(log_id, batch).items()]
+    return internal_logs.rows(log_id, batch) if log_id < FIRST_USER_LOG else [*key_index.rows(log_id, batch).items()]
 
 
 def _append_failed(error: OSError) -> Exception:

@@ -30,9 +30,9 @@ from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
-from kafkalite.storage import append_rules, internal
+from kafkalite.storage import append_rules, internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import DELAYED_LOG
+from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.snapshot import Snapshot
 
@@ -140,10 +140,10 @@ def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
         yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
 
 
-def appends_of(records: Sequence[internal.KeyedRecord]) -> list[Append]:
+def appends_of(records: Sequence[internal_logs.KeyedRecord]) -> list[Append]:
     """Return the appends of any number of records to this log."""
     firsts = range(0, len(records), MAX_BATCH_RECORDS)
-    return [Append(DELAYED_LOG, internal.batch_of(records[first : first + MAX_BATCH_RECORDS])) for first in firsts]
+    return [Append(DELAYED_LOG, internal_logs.batch_of(records[first : first + MAX_BATCH_RECORDS])) for first in firsts]
 
 
 def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:

@@ -33,14 +33,16 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.log import Guard, log
-from kafkalite.storage import catalog, checkpoint, index, opening, segment, superblock
+from kafkalite.storage import catalog, opening
 from kafkalite.storage.commit import Committer, Decide, NeedsSegment
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.frame import HEADER_SIZE as FRAME_HEADER_SIZE
-from kafkalite.storage.index import Positions
-from kafkalite.storage.leadership import Follows
-from kafkalite.storage.place import Place, resolve
-from kafkalite.storage.replacement import locate
+from kafkalite.storage.index import checkpoint, index
+from kafkalite.storage.index.index import Positions
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
+from kafkalite.storage.journal.place import Place, resolve
+from kafkalite.storage.journal.replacement import locate
+from kafkalite.storage.replica.leadership import Follows
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline

@@ -30,10 +30,10 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
-from kafkalite.storage import index
 from kafkalite.storage.commit import FAILED_PERMANENTLY, flush_failed
-from kafkalite.storage.index import Index, Positions
-from kafkalite.storage.journal import Journal
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within

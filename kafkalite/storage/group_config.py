@@ -10,8 +10,9 @@ import msgpack
 from kafkalite import config
 from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
-from kafkalite.storage import catalog, index
+from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
 
 MAX_GROUPS: Final = 10_000

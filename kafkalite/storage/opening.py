@@ -41,13 +41,15 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
-from kafkalite.storage import catalog, checkpoint, frame, index, recovery, replacement, segment, superblock, unwritable
-from kafkalite.storage.index import Index
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage import catalog, recovery
+from kafkalite.storage.index import checkpoint, index
+from kafkalite.storage.index.index import Index
+from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.superblock import State, Superblock
 from kafkalite.storage.recovery import End, Recovered
-from kafkalite.storage.segment import Header
-from kafkalite.storage.superblock import State, Superblock
 from kafkalite.system import clock, disk, member_file, permissions
 from kafkalite.system.locks import RECOVER, Locks, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind

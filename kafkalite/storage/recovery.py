@@ -41,15 +41,17 @@ import lmdb
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
-from kafkalite.storage import frame, index, internal, key_index, segment
+from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
-from kafkalite.storage.frame import Frame
-from kafkalite.storage.index import BatchRow, Index, Positions, ProducerState
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.producers import next_state, state_with_copy
-from kafkalite.storage.removal import Removed
-from kafkalite.storage.segment import Extent, Header
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
+from kafkalite.storage.index.producers import next_state, state_with_copy
+from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.segment import Extent, Header
 
 ROWS_PER_TRANSACTION: Final = 20_000
 BYTES_PER_TRANSACTION: Final = 16 << 20
@@ -319,9 +321,9 @@ class Derivation:
         if key[1] >= 0 and (state := next_state(self._producers.get(key), sealed(envelope), envelope.base_offset)):
             self._producers[key] = state
         if log_id == CATALOG_LOG:
-            self._catalog.append((envelope.base_offset, internal.rows(CATALOG_LOG, found.batch)))
+            self._catalog.append((envelope.base_offset, internal_logs.rows(CATALOG_LOG, found.batch)))
         elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
-            rows = internal.rows(log_id, found.batch)
+            rows = internal_logs.rows(log_id, found.batch)
             self._rows.update(rows)
             offset = envelope.base_offset.to_bytes(8)
             self._rows.update((_OFFSETS + key[1:], None if value is None else offset) for key, value in rows)
@@ -520,7 +522,7 @@ def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, seale
 def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at: End | None) -> Recovered:
     """Like `rebuild`, for a replica. It starts no new era, because only leader elections assign epochs.
 
-    The index ends where the frames say that the journal was published. `storage.follower` continues from there.
+    The index ends where the frames say that the journal was published. `storage.replica.follower` continues from there.
     """
     path = find_path(journal, era_segment, sealed_at)
     built = Index(target, create=True)

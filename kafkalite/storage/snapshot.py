@@ -12,8 +12,9 @@ from operator import methodcaller
 import lmdb
 
 from kafkalite.common.topic_state import TopicState
-from kafkalite.storage import catalog, index, internal, key_index
-from kafkalite.storage.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
+from kafkalite.storage import catalog, internal_logs
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 Change = Callable[[lmdb.Transaction], object]
 """Writes rows. It may be called again, in another transaction."""
@@ -135,11 +136,11 @@ class Snapshot:
 
     def state(self, log_id: int, key: bytes) -> bytes | None:
         """Return the last value of a key in an internal log."""
-        return internal.state(self.lmdb_transaction, log_id, key)
+        return internal_logs.state(self.lmdb_transaction, log_id, key)
 
     def states(self, log_id: int, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of an internal log that start with `prefix`, in order after `after`, with their values."""
-        return internal.states(self.lmdb_transaction, log_id, prefix, after)
+        return internal_logs.states(self.lmdb_transaction, log_id, prefix, after)
 
     def state_keys(self, log_id: int, prefix: bytes, after: bytes = b"", limit: int | None = None) -> list[bytes]:
         """Return the first keys that `states` yields."""

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 if sys.platform == "win32":
-    from kafkalite.system import windows as native
+    from kafkalite.system.platforms import windows as native
 elif sys.platform == "darwin":
-    from kafkalite.system import darwin as native
+    from kafkalite.system.platforms import darwin as native
 elif sys.platform == "linux":
-    from kafkalite.system import linux as native
+    from kafkalite.system.platforms import linux as native
 else:
     raise UnsupportedError(f"kafkalite runs on Linux, macOS and Windows, not on {sys.platform}")
 

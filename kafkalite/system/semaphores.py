@@ -1,4 +1,4 @@
-"""Named POSIX semaphores, which LMDB uses as its locks on macOS (see `storage.environment`)."""
+"""Named POSIX semaphores, which LMDB uses as its locks on macOS (see `storage.index.environment`)."""
 
 import ctypes
 import os

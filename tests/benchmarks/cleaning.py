@@ -23,8 +23,8 @@ from unittest import mock
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.config import GIB, KIB, MIB
-from kafkalite.storage.maintenance import segment_space
-from kafkalite.storage.schedule import cleaner_of
+from kafkalite.storage.cleaner import segment_space
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background, disk
 from tests.default.storage.kit import abandon
 

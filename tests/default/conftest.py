@@ -14,21 +14,21 @@ from typing import Any
 
 import pytest
 
-from kafkalite.storage.maintenance import check
+from kafkalite.storage.repair import check
 from tests.kit.manual_clock import ManualClock
 
 HERE = Path(__file__).parent
 REAL_TIME = {"aio", "console", "registry", "remote", "server"}
 """Directories whose tests all count as marked `real_time`."""
 SLOW = {
-    "backup/test_continuous.py", "cli/test_restore.py", "console/test_app.py",
-    "formats/records/test_batch.py", "formats/schemas/test_apis.py", "local/groups/test_assignors.py",
-    "local/groups/test_state_machine_simulation.py", "registry/test_remote.py", "replication/test_node.py",
-    "server/test_differential.py", "server/test_hostile.py", "server/test_rights.py", "sql/test_changes.py",
-    "sql/test_columns.py", "sql/test_insertion.py", "sql/test_persistent.py", "storage/maintenance/test_repair.py",
-    "storage/test_encoder.py", "test_lost_outcomes.py",
-    "cli/test_configuration.py", "server/test_monitoring_port.py", "storage/test_golden_stores.py",
-    "storage/test_index_map.py", "storage/test_replacement.py", "storage/maintenance/test_holes.py",
+    "backup/test_continuous.py", "cli/commands/test_restore.py", "cli/test_configuration.py", "common/test_encoder.py",
+    "console/test_app.py", "formats/records/test_batch.py", "local/groups/test_assignors.py",
+    "local/groups/test_state_machine_simulation.py", "protocol/test_apis.py", "registry/test_remote.py",
+    "replication/test_node.py", "server/http/test_monitoring_port.py", "server/security/test_permissions.py",
+    "server/test_differential.py", "server/test_hostile.py", "sql/test_changes.py", "sql/test_columns.py",
+    "sql/test_insertion.py", "sql/test_persistent.py", "storage/cleaner/test_holes.py",
+    "storage/index/test_index_map.py", "storage/journal/test_replacement.py", "storage/repair/test_repair.py",
+    "storage/test_golden_stores.py", "test_lost_outcomes.py",
 }  # fmt: skip
 """Modules with many cases of one feature. Their tests all count as marked `slow`."""
 

@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import ConfigError, NotAStoreError, StoreLocationError, StorePermissionError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage import superblock
+from kafkalite.storage.journal import superblock
 from kafkalite.system import disk
 
 OpenStore = Callable[..., Store]

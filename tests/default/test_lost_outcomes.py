@@ -7,11 +7,11 @@ import pytest
 import kafkalite
 from kafkalite.formats.records.envelope import parse
 from kafkalite.server.server import serve
-from kafkalite.storage.frame import RELOCATED, Frame
-from kafkalite.storage.internal import TRANSACTION_LOG
-from tests.default.server.test_transactions import Producer
+from kafkalite.storage.internal_logs import TRANSACTION_LOG
+from kafkalite.storage.journal.frame import RELOCATED, Frame
+from tests.default.server.logs.test_transactions import Producer
 from tests.default.storage.kit import flip, frames_of, values
-from tests.default.storage.maintenance.test_repair import BODY, reported
+from tests.default.storage.repair.test_repair import BODY, reported
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kafkalite.errors import UnknownTopicError
-from kafkalite.storage import index
+from kafkalite.storage.index import index
 from tests.conftest import OpenStore
 
 

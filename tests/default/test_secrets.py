@@ -10,9 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 import kafkalite
-from kafkalite.cli import cli, console
+from kafkalite.cli import cli
+from kafkalite.cli.commands import console
 from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.apis.sasl_authenticate import SaslAuthenticateRequest
+from kafkalite.protocol.apis.sasl_authenticate import SaslAuthenticateRequest
 
 SECRET = "hunter2"
 KEY = f"-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----"

@@ -51,7 +51,8 @@ def fill(path: str) -> None:
 
 def write_archive(revision: str) -> None:
     """Run in a process that imports the revision's package."""
-    from kafkalite.storage import index, superblock
+    from kafkalite.storage.index import index
+    from kafkalite.storage.journal import superblock
 
     name = f"format-{superblock.FORMAT_VERSION}-schema-{index.SCHEMA}-{revision}.tar.xz"
     for layout in LAYOUTS:

@@ -8,8 +8,8 @@ from typing import Any, Final
 import lmdb
 import pytest
 
-from kafkalite.storage.index import Index
-from kafkalite.storage.index_map import IndexMap
+from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.index_map import IndexMap
 
 TINY: Final = 1 << 16
 """A map of four pages on the platform with the largest pages."""

@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final, TypeVar
 
-from kafkalite.formats.schemas.fields import Array, Blob, Chunks, Field, Fixed, Struct, Table, Text, fields_of
+from kafkalite.formats.codec.fields import Array, Blob, Chunks, Field, Fixed, Struct, Table, Text, fields_of
 
 VALUES_OF_EACH: Final = 2
 S = TypeVar("S", bound=Struct)

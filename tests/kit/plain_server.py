@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Iterator
 from unittest.mock import patch
 
-from kafkalite.formats.schemas.apis.commit import COMMIT
+from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.server import server
 from kafkalite.server.apis import ENDPOINTS
 

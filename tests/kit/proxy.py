@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Literal, NamedTuple, Self
 
-from kafkalite.formats.schemas.apis.commit import COMMIT
+from kafkalite.protocol.apis.commit import COMMIT
 
 HANDSHAKE_BYTES = 64
 """A shorter Commit request has no commits."""

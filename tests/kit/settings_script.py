@@ -16,7 +16,7 @@ from typing import Any
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.envelope import LENGTH_OVERHEAD, MAGIC_V2, PREFIX
-from kafkalite.formats.schemas.apis import APIS
+from kafkalite.protocol.apis import APIS
 from kafkalite.system import clock
 from tests.kit.apache_kafka import apache_kafka
 from tests.kit.wire_client import WireClient

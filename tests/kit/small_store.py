@@ -20,11 +20,12 @@ from typing import Any, NamedTuple
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch
-from kafkalite.storage import opening, recovery, segment, superblock
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import resolve
+from kafkalite.storage import opening, recovery
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.superblock import State
 from kafkalite.storage.recovery import End, Scan
-from kafkalite.storage.superblock import State
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 

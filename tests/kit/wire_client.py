@@ -5,12 +5,12 @@ from struct import Struct as Layout
 from types import TracebackType
 from typing import Any, Self
 
+from kafkalite.formats.codec.fields import Struct
+from kafkalite.formats.codec.message import decode, encode
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.formats.schemas.api import API_VERSIONS, Api
-from kafkalite.formats.schemas.fields import Struct
-from kafkalite.formats.schemas.message import decode, encode
-from kafkalite.formats.schemas.request_header import RequestHeader
+from kafkalite.protocol.api import API_VERSIONS, Api
+from kafkalite.protocol.request_header import RequestHeader
 from kafkalite.system import clock
 
 TIMEOUT_S = 60.0

@@ -2,11 +2,11 @@
 
 from kafkalite.api.dead_letters import ResendReport
 from kafkalite.stats import PartitionStats, Stats
-from kafkalite.storage.maintenance.backup import BackupReport
-from kafkalite.storage.maintenance.check import Report
-from kafkalite.storage.maintenance.cleaner import CompactReport
-from kafkalite.storage.maintenance.repair import RepairReport
-from kafkalite.storage.maintenance.vacuum import VacuumReport
+from kafkalite.storage.cleaner.cleaner import CompactReport
+from kafkalite.storage.copy.backup import BackupReport
+from kafkalite.storage.repair.check import Report
+from kafkalite.storage.repair.repair import RepairReport
+from kafkalite.storage.repair.vacuum import VacuumReport
 
 REPORTS = {
     one.__name__: one

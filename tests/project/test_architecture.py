@@ -21,6 +21,7 @@ PACKAGE = ROOT / "kafkalite"
 SOURCES = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
 PUBLIC_CLASSES = ("Store", "Admin", "Topic", "Producer", "Transaction", "ConsumerGroup", "ShareGroup", "QueryResult")
 OPTIONAL = (
+    "protocol",
     "remote",
     "server",
     "backup",
@@ -33,8 +34,8 @@ OPTIONAL = (
     "cli",
     "pytest_plugin.py",
 )
-PLATFORM_MODULES = {f"kafkalite.system.{name}" for name in ("linux", "darwin", "posix", "windows")}
-LIBRARY_TESTS = ("api", "aio", "formats", "local", "storage", "system")
+PLATFORM_MODULES = {f"kafkalite.system.platforms.{name}" for name in ("linux", "darwin", "posix", "windows")}
+LIBRARY_TESTS = ("api", "aio", "common", "formats", "local", "storage", "system")
 
 
 def test_nothing_subclasses_a_public_class() -> None:

@@ -25,8 +25,8 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.storage import opening
-from kafkalite.storage.frame import RELOCATED
-from kafkalite.storage.schedule import cleaner_of
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.journal.frame import RELOCATED
 from kafkalite.system import clock, disk
 from tests.default.storage import kit
 from tests.kit import damage, procs, small_store
@@ -535,7 +535,7 @@ def test_a_seal_is_the_end_even_where_an_uncompleted_roll_connects_behind_it(pat
 import os, sys
 import kafkalite
 from kafkalite.system import disk
-from kafkalite.storage.journal import Journal
+from kafkalite.storage.journal.journal import Journal
 store = kafkalite.connect(sys.argv[1] + sys.argv[2], segment_bytes=524288)
 topic = store.topic("t")
 begin_segment, write = Journal.begin_segment, Journal.write

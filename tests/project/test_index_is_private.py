@@ -9,18 +9,18 @@ import pytest
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
 VALUES = {"OFFSET_MAX", "BatchRow", "Positions", "ProducerState"}
-"""What a snapshot returns, and therefore all that others may import from `storage.index`."""
+"""What a snapshot returns, and therefore all that others may import from `storage.index.index`."""
 ENGINE_INTERNALS = {"index", "reading", "snapshot"}
 
 
 def uses_of_the_index(source: str) -> Iterator[str]:
     for node in ast.walk(ast.parse(source)):
         match node:
-            case ast.Import(names=names) if any(one.name == "kafkalite.storage.index" for one in names):
+            case ast.Import(names=names) if any(one.name == "kafkalite.storage.index.index" for one in names):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="kafkalite.storage", names=names) if any(one.name == "index" for one in names):
                 yield ast.unparse(node)
-            case ast.ImportFrom(module="kafkalite.storage.index", names=names):
+            case ast.ImportFrom(module="kafkalite.storage.index.index", names=names):
                 yield from (one.name for one in names if one.name not in VALUES)
             case ast.Attribute(attr="lmdb_transaction"):
                 yield ast.unparse(node)
@@ -39,9 +39,9 @@ def test_only_storage_uses_the_index() -> None:
 @pytest.mark.parametrize(
     "source",
     [
-        "import kafkalite.storage.index",
-        "from kafkalite.storage import frame, index",
-        "from kafkalite.storage.index import BatchRow, read_positions",
+        "import kafkalite.storage.index.index",
+        "from kafkalite.storage.journal import frame; from kafkalite.storage.index import index",
+        "from kafkalite.storage.index.index import BatchRow, read_positions",
         "snapshot.lmdb_transaction.get(key)",
         "self._engine.index.positions()",
         "with engine.reading: pass",

@@ -83,7 +83,8 @@ def test_import_and_use_leave_out_what_only_administrators_need(tmp_path: Path) 
 import sys, kafkalite
 with kafkalite.connect(sys.argv[1]) as store:
     store.topic("orders").append(b"1")
-seldom = {"subprocess", "tempfile", "difflib", "kafkalite.storage.maintenance"}
+seldom = {"subprocess", "tempfile", "difflib"}
+seldom |= {f"kafkalite.storage.{name}" for name in ("cleaner.cleaner", "copy", "repair")}
 assert not seldom & set(sys.modules), seldom & set(sys.modules)
 assert {"check", "repair", "vacuum"} <= set(dir(kafkalite))
 """

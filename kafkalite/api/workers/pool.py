@@ -41,9 +41,9 @@ from contextlib import AbstractContextManager, suppress
 from multiprocessing.connection import wait
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Union, Unpack
 
+from kafkalite.api.groups.subscription import CHOICES, check_dead_letter, check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.retries import Backoff
-from kafkalite.api.subscription import CHOICES, check_dead_letter, check_topics, error_settings
 from kafkalite.api.topic import Topic
 from kafkalite.api.workers.arguments import (
     MAX_WORKERS,

@@ -19,19 +19,14 @@ from kafkalite.errors import (
     GroupNotEmptyError,
     StoreBusyError,
 )
-from kafkalite.formats.schemas.group_records import (
+from kafkalite.formats.codec.group_records import (
     LOCAL_HOST,
     ConsumerGroupMetadata,
     ConsumerGroupTargetAssignmentMetadata,
     GroupMetadata,
     ShareGroupMemberMetadata,
 )
-from kafkalite.formats.schemas.internal_records import (
-    OffsetCommit,
-    check_group_id,
-    decode,
-    group_prefix,
-)
+from kafkalite.formats.codec.internal_records import OffsetCommit, check_group_id, decode, group_prefix
 from kafkalite.local.groups import classic_log
 from kafkalite.local.groups.group_log import (
     KINDS,
@@ -51,9 +46,9 @@ from kafkalite.local.share_groups import admin as share_groups
 from kafkalite.local.share_groups.membership import group_epoch, is_share_group, living
 from kafkalite.log import log
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
-from kafkalite.storage import group_config, internal
+from kafkalite.storage import group_config, internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 DESCRIBE_TIMEOUT: Final = 1.0
@@ -133,7 +128,7 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
             return share_groups.restart(engine, snapshot, group_id, starts)
         committed = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
         records = offset_records(snapshot, group_id, committed)
-        return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
     engine.decide(decide)
 
@@ -224,7 +219,7 @@ def _deletion(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
         for kind in (OffsetCommit, GroupMetadata, *KINDS)
         for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id))
     ]
-    return [Append(OFFSETS_LOG, internal.batch_of(tombstones))] if tombstones else []
+    return [Append(OFFSETS_LOG, internal_logs.batch_of(tombstones))] if tombstones else []
 
 
 def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[TopicPartition]) -> None:
@@ -268,13 +263,13 @@ def delete_unsubscribed_offsets(
 def _offset_deletion(snapshot: Snapshot, group_id: str, topic_partitions: Iterable[TopicPartition]) -> list[Append]:
     keys = [OffsetCommit.key_of(group_id=group_id, topic=name, partition=number) for name, number in topic_partitions]
     found = [(key, None) for key in keys if snapshot.state(OFFSETS_LOG, key) is not None]
-    return [Append(OFFSETS_LOG, internal.batch_of(found))] if found else []
+    return [Append(OFFSETS_LOG, internal_logs.batch_of(found))] if found else []
 
 
 def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list[Append]:
     """Remove what groups of both kinds have recorded of a topic that is being deleted."""
     keys = offsets_of(snapshot, name)
-    offsets = [Append(OFFSETS_LOG, internal.batch_of([(key, None) for key in keys]))] if keys else []
+    offsets = [Append(OFFSETS_LOG, internal_logs.batch_of([(key, None) for key in keys]))] if keys else []
     return offsets + share_groups.forget_topic(snapshot, topic_id)
 
 

@@ -8,7 +8,7 @@ change its type:
   members (`groups.admin`), unless the server moves them all to the classic group.
 - A consumer group just adds its own records. So if both exist, the classic record is *superseded*. If it has members
   and a server is running, they still own their partitions. The consumer group then gets no target assignment until the
-  server has moved them into it, and has deleted the record (`server.migration`).
+  server has moved them into it, and has deleted the record (`server.groups.migration`).
 
 Offsets are the same records for both types, and are kept.
 """
@@ -17,18 +17,18 @@ from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment, SubscribedTopics, has_user_data
-from kafkalite.formats.schemas.group_records import (
+from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment, SubscribedTopics, has_user_data
+from kafkalite.formats.codec.group_records import (
     ClassicMember,
     ConsumerGroupMetadata,
     GroupMetadata,
     ShareGroupMetadata,
 )
-from kafkalite.formats.schemas.internal_records import decode, group_prefix
+from kafkalite.formats.codec.internal_records import decode, group_prefix
 from kafkalite.local.groups.group_log import KINDS
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 
 CONSUMER_TYPE: Final = "consumer"

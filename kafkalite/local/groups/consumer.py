@@ -38,7 +38,7 @@ from kafkalite.local.read import log_reader
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import KeyedRecord
+from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.clock import Deadline
 

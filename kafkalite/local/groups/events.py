@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from kafkalite.formats.schemas.group_records import LOCAL_HOST, ClassicMemberMetadata
+from kafkalite.formats.codec.group_records import LOCAL_HOST, ClassicMemberMetadata
 
 Partitions = frozenset[int]
 NONE: Final[Partitions] = frozenset()

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from kafkalite import config
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import UnknownTopicError
-from kafkalite.formats.schemas.group_records import (
+from kafkalite.formats.codec.group_records import (
     LOCAL_HOST,
     ConsumerGroupCurrentMemberAssignment,
     ConsumerGroupMemberMetadata,
@@ -29,7 +29,7 @@ from kafkalite.formats.schemas.group_records import (
     GroupMetadata,
     TopicMetadata,
 )
-from kafkalite.formats.schemas.internal_records import (
+from kafkalite.formats.codec.internal_records import (
     NO_EPOCH,
     NO_TOPIC_ID,
     OffsetCommit,
@@ -37,11 +37,11 @@ from kafkalite.formats.schemas.internal_records import (
     decode,
     group_prefix,
 )
-from kafkalite.formats.schemas.record import Record
+from kafkalite.formats.codec.record import Record
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import DEADLINE, TIMEOUT, MemberFiles, file_name

@@ -26,9 +26,9 @@ from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
 from kafkalite.local.groups.step import Stepped, step
 from kafkalite.log import Guard
-from kafkalite.storage import internal
+from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
@@ -210,7 +210,7 @@ class Heartbeat:
                 all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_slot(group_id)))
                 groups.add(group_id)
             records = [record for stepped in all_stepped for record in stepped.records]
-            return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+            return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
         found = self.engine.read(lambda snapshot: members_of(snapshot, names))
         if not found:

@@ -19,8 +19,8 @@ from typing import Any, Final
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
-from kafkalite.formats.schemas.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
-from kafkalite.formats.schemas.internal_records import OffsetCommits, decode
+from kafkalite.formats.codec.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
+from kafkalite.formats.codec.internal_records import OffsetCommits, decode
 from kafkalite.local.groups.assignors import ASSIGNORS, assign, named
 from kafkalite.local.groups.classic_log import refuse_other_type, served_members
 from kafkalite.local.groups.group_log import Loaded, Owner, TopicLookup, committed_offset, load
@@ -42,9 +42,9 @@ from kafkalite.local.groups.state_machine import (
 )
 from kafkalite.local.groups.step import Stepped, resolved, step
 from kafkalite.model import TopicPartition
-from kafkalite.storage import internal
+from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
@@ -160,7 +160,7 @@ class Membership:
     def join(self, topics: tuple[str, ...], patterns: tuple[str, ...]) -> None:
         """Become a member; raises `FencedMemberError` if the group refuses.
 
-        The patterns of a Kafka client are only recorded: its server resolves them (`server.patterns`).
+        The patterns of a Kafka client are only recorded: its server resolves them (`server.groups.patterns`).
         """
         self._subscription = topics, patterns
         joining = self._joining(resolved(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
@@ -342,7 +342,7 @@ class Membership:
             found[:] = [loaded.group]
             self._met = loaded.met
             seen = snapshot.version() - (not stepped.records)  # an empty transaction's number is reused
-            return [Append(OFFSETS_LOG, internal.batch_of(stepped.records))] if stepped.records else []
+            return [Append(OFFSETS_LOG, internal_logs.batch_of(stepped.records))] if stepped.records else []
 
         self._engine.decide(decide, waits=False)
         stepped.settle(self._engine.member_files)
@@ -523,7 +523,7 @@ class Membership:
                 return []
             records = self._offset_records(self._topics(snapshot), selected, metadata)
             self._committed.update(selected)
-            return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+            return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
         try:
             self._engine.decide(decide, waits=False)

@@ -20,11 +20,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kafkalite.common.topic_state import matching
-from kafkalite.formats.schemas.internal_records import OffsetCommits
+from kafkalite.formats.codec.internal_records import OffsetCommits
 from kafkalite.local.groups.group_log import Loaded, committed_offset, keep_deadlines
 from kafkalite.local.groups.state_machine import NONE, Event, Gone, Group, Owns, Partitions
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import KeyedRecord
+from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, IN_FLIGHT, PASSIVE, MemberFiles, file_name
 from kafkalite.system.shared_page import SharedPage

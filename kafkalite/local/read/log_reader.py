@@ -23,10 +23,10 @@ from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import frame
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import OFFSET_MAX, BatchRow
-from kafkalite.storage.internal import TRANSACTION_LOG
+from kafkalite.storage.index.index import OFFSET_MAX, BatchRow
+from kafkalite.storage.internal_logs import TRANSACTION_LOG
+from kafkalite.storage.journal import frame
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
@@ -101,7 +101,7 @@ def ending_transactions(
 
 def _transaction(key: bytes, value: bytes, topic: TopicState) -> tuple[int, dict[int, int]]:
     """Decode a record of the transaction log: its producer id, and where its open transaction begins in a topic."""
-    from kafkalite.formats.schemas.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
+    from kafkalite.formats.codec.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
 
     state = decode(TRANSACTION_LOG, key, value)
     if not isinstance(state, TransactionLog):

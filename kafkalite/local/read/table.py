@@ -1,6 +1,6 @@
 """A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
 
-The key index (`storage.key_index`) locates only a key's last record. To find all
+The key index (`storage.index.key_index`) locates only a key's last record. To find all
 records of a key, its partition is read up to the last one.
 
 The index names a record as soon as it is appended, and readers see it only when it is flushed. So a lookup that finds
@@ -20,7 +20,7 @@ from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import BatchRow
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
 
 ROWS_PER_SNAPSHOT: Final = 4096

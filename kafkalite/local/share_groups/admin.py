@@ -9,14 +9,14 @@ from typing import Final
 
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
-from kafkalite.formats.schemas.group_records import ShareGroupMetadata
-from kafkalite.formats.schemas.internal_records import ShareSnapshot, decode, group_prefix
+from kafkalite.formats.codec.group_records import ShareGroupMetadata
+from kafkalite.formats.codec.internal_records import ShareSnapshot, decode, group_prefix
 from kafkalite.local.share_groups import retries
 from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
 from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
-from kafkalite.storage import internal
+from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 TOPIC_ID_SIZE: Final = 16
@@ -67,13 +67,13 @@ def forget_partitions(
     states = [(key, None) for key in keys if snapshot.state(SHARE_LOG, key) is not None]
     appends = _unassign(snapshot, group_id, {topic_id for topic_id, _ in partitions})
     appends += [append for key in keys for append in retries.forget(snapshot, key)]
-    return [Append(SHARE_LOG, internal.batch_of(states)), *appends] if states else appends
+    return [Append(SHARE_LOG, internal_logs.batch_of(states)), *appends] if states else appends
 
 
 def forget(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     """Remove all state of a share group."""
     group = [(ShareGroupMetadata.key_of(group_id=group_id), None)]
-    appends = [Append(OFFSETS_LOG, internal.batch_of(group)), *set_assigned_topics(snapshot, group_id, ())]
+    appends = [Append(OFFSETS_LOG, internal_logs.batch_of(group)), *set_assigned_topics(snapshot, group_id, ())]
     return appends + _forget(snapshot, group_prefix(ShareSnapshot, group_id))
 
 
@@ -96,4 +96,4 @@ def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:
     for key in snapshot.locked_share_partitions(prefix):
         snapshot.set_share_locks(key, None)
     states = [(key, None) for key in snapshot.state_keys(SHARE_LOG, prefix)]
-    return [Append(SHARE_LOG, internal.batch_of(states)), *retries.forget(snapshot, prefix)] if states else []
+    return [Append(SHARE_LOG, internal_logs.batch_of(states)), *retries.forget(snapshot, prefix)] if states else []

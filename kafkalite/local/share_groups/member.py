@@ -23,7 +23,7 @@ from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
 from kafkalite.storage.commit import OwnWrite
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import SHARE_LOG
+from kafkalite.storage.internal_logs import SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

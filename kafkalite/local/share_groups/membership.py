@@ -17,15 +17,15 @@ from typing import Final, NamedTuple
 
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
-from kafkalite.formats.schemas.group_records import (
+from kafkalite.formats.codec.group_records import (
     ShareGroupMemberMetadata,
     ShareGroupMetadata,
     ShareGroupStatePartitionMetadata,
     TopicPartitions,
 )
-from kafkalite.formats.schemas.internal_records import decode, group_prefix
-from kafkalite.storage import internal
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.formats.codec.internal_records import decode, group_prefix
+from kafkalite.storage import internal_logs
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system.member_file import MemberFiles
 
@@ -53,7 +53,7 @@ def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState
         numbers = tuple(range(one.partition_count))
         topics[one.topic_id] = TopicPartitions(topic_id=one.topic_id, topic=one.name, partitions=numbers)
     record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
-    raised = Append(OFFSETS_LOG, internal.batch_of([(record.key(), record.value())]))
+    raised = Append(OFFSETS_LOG, internal_logs.batch_of([(record.key(), record.value())]))
     return [raised, *set_assigned_topics(snapshot, group_id, topics.values())]
 
 
@@ -70,7 +70,11 @@ def set_assigned_topics(snapshot: Snapshot, group_id: str, topics: Iterable[Topi
     """Return the record that replaces these topics, if they have changed."""
     record = ShareGroupStatePartitionMetadata(group_id=group_id, initialized_topics=tuple(topics))
     key, value = record.key(), record.value() if record.initialized_topics else None
-    return [] if snapshot.state(OFFSETS_LOG, key) == value else [Append(OFFSETS_LOG, internal.batch_of([(key, value)]))]
+    return (
+        []
+        if snapshot.state(OFFSETS_LOG, key) == value
+        else [Append(OFFSETS_LOG, internal_logs.batch_of([(key, value)]))]
+    )
 
 
 class Client(NamedTuple):

@@ -14,7 +14,7 @@ from kafkalite.common.scheduled import SUFFIX
 from kafkalite.local.share_groups.state_machine import Postponed, Resume
 from kafkalite.storage import delayed
 from kafkalite.storage.delayed import RETRY
-from kafkalite.storage.internal import DELAYED_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import DELAYED_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 

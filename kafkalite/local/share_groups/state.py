@@ -26,14 +26,14 @@ from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
-from kafkalite.formats.schemas import internal_records as records
-from kafkalite.formats.schemas.group_records import (
+from kafkalite.formats.codec import internal_records as records
+from kafkalite.formats.codec.group_records import (
     ConsumerGroupMemberMetadata,
     ConsumerGroupMetadata,
     GroupMetadata,
     ShareGroupMetadata,
 )
-from kafkalite.formats.schemas.internal_records import ShareSnapshot, StateBatch
+from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import membership, retries
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
@@ -59,10 +59,10 @@ from kafkalite.local.share_groups.state_machine import (
     Tick,
 )
 from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
-from kafkalite.storage import delayed, group_config, internal
+from kafkalite.storage import delayed, group_config, internal_logs
 from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, SHARE_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock, disk
 
@@ -310,7 +310,7 @@ class ShareState:
 
         def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
             step.begin()
-            changed: list[internal.KeyedRecord] = []
+            changed: list[internal_logs.KeyedRecord] = []
             locked: list[tuple[bytes, bytes | None]] = []
             appends: list[Append] = []
             for key in step.partitions():
@@ -328,7 +328,7 @@ class ShareState:
                 snapshot.set_share_locks(state_key, value)
             if step.is_last:
                 membership.leave(snapshot, self.group_id, self.owner)
-            return [Append(SHARE_LOG, internal.batch_of(changed)), *appends] if changed else appends
+            return [Append(SHARE_LOG, internal_logs.batch_of(changed)), *appends] if changed else appends
 
         return decide
 
@@ -381,7 +381,7 @@ class ShareState:
 
     def _resume(
         self, snapshot: Snapshot, key: SharePartitionKey, partition: SharePartition, end: int
-    ) -> list[internal.KeyedRecord]:
+    ) -> list[internal_logs.KeyedRecord]:
         """Return the first due retry to the window, and remove its row. Retries take turns with new records."""
         has_retried = key.state_key in self._has_retried
         self._has_retried.discard(key.state_key)
@@ -453,7 +453,7 @@ class ShareState:
         self,
         key: SharePartitionKey,
         loaded: _Loaded,
-        changed: list[internal.KeyedRecord],
+        changed: list[internal_logs.KeyedRecord],
         locked: list[tuple[bytes, bytes | None]],
     ) -> None:
         snapshot, locks = loaded.partition.snapshot(), loaded.partition.locks()
@@ -507,10 +507,10 @@ class ShareState:
                 "another id for this share group, or delete that group first"
             )
         own = ShareGroupMetadata(group_id=group_id, epoch=1)
-        changes: list[internal.KeyedRecord] = [(own.key(), own.value())]
+        changes: list[internal_logs.KeyedRecord] = [(own.key(), own.value())]
         former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
         changes += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
-        return [Append(OFFSETS_LOG, internal.batch_of(changes))]
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(changes))]
 
     def _has_clients(self, snapshot: Snapshot) -> bool:
         """Return whether the group has classic members, which exist only while a server runs."""
@@ -521,7 +521,7 @@ class ShareState:
 
     def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
         """Set the start offsets, as if no later record had been delivered. The group must have no members."""
-        changed: list[internal.KeyedRecord] = []
+        changed: list[internal_logs.KeyedRecord] = []
         locked: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():
             loaded = self._load(snapshot, key)
@@ -532,7 +532,7 @@ class ShareState:
         for state_key, value in locked:
             snapshot.set_share_locks(state_key, value)
         forgotten = [append for key in starts for append in retries.forget(snapshot, key.state_key)]
-        return [Append(SHARE_LOG, internal.batch_of(changed)), *forgotten] if changed else forgotten
+        return [Append(SHARE_LOG, internal_logs.batch_of(changed)), *forgotten] if changed else forgotten
 
 
 def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:

@@ -14,9 +14,9 @@ from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError
 from kafkalite.local.groups.consumer import LocalMember
 from kafkalite.local.transactions.offsets import sent_offset_records
 from kafkalite.local.transactions.transactional_id import Identity
-from kafkalite.storage import delayed, internal
+from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 
@@ -74,7 +74,7 @@ class TransactionCommit:
             records += member.offset_records(snapshot, offsets)
         found = list(delayed.schedule(self._engine, snapshot, self._appends, replicas=1))
         if records:
-            found.append(Append(OFFSETS_LOG, internal.batch_of(records)))
+            found.append(Append(OFFSETS_LOG, internal_logs.batch_of(records)))
         if self._identity is not None:
             found += self._identity.committed(snapshot)
         return found

@@ -12,7 +12,7 @@ from kafkalite.local.groups.group_log import Committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.model import GroupMetadata
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import KeyedRecord
+from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 
 

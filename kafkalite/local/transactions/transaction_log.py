@@ -16,15 +16,15 @@ from typing import Final
 
 from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
+from kafkalite.formats.codec.internal_records import TransactionLog, TransactionOffset, decode
 from kafkalite.formats.records import control
-from kafkalite.formats.schemas.internal_records import TransactionLog, TransactionOffset, decode
 from kafkalite.local.groups.group_log import Committed, TopicLookup, living_group, offset_records
 from kafkalite.local.transactions import state_machine as core
 from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
 from kafkalite.model import TopicPartition
-from kafkalite.storage import internal
+from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import OFFSETS_LOG, TRANSACTION_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG, TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
@@ -43,7 +43,7 @@ def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[T
     done = core.step(before, event)
     appends = [] if done.ended is None else _outcome(engine, snapshot, done.ended, event.now_ms)
     if done.after != before:
-        appends.append(Append(TRANSACTION_LOG, internal.batch_of([_record(done.after)])))
+        appends.append(Append(TRANSACTION_LOG, internal_logs.batch_of([_record(done.after)])))
     return done.after, appends
 
 
@@ -69,7 +69,7 @@ def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> l
         }
         _refuse_embedded(engine, snapshot, topics, group_id, known)
         records += offset_records(snapshot, group_id, known)
-    return [*appends, Append(OFFSETS_LOG, internal.batch_of(records))] if records else appends
+    return [*appends, Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else appends
 
 
 def _refuse_embedded(
@@ -151,7 +151,7 @@ def _offsets(record: TransactionLog) -> Offsets:
     return found
 
 
-def _record(state: TransactionalId) -> internal.KeyedRecord:
+def _record(state: TransactionalId) -> internal_logs.KeyedRecord:
     topic_partitions, is_open = sorted(state.partitions), state.state is State.ONGOING
     record = TransactionLog(
         transactional_id=state.name,

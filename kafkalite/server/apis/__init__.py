@@ -1,6 +1,6 @@
 """The handlers, one module per API. Each module ends with its `ENDPOINT`, and is not listed anywhere else.
 
-To add an API, add its table to `formats.schemas.apis` and a module here.
+To add an API, add its table to `protocol.apis` and a module here.
 """
 
 from collections.abc import Mapping

@@ -2,19 +2,19 @@
 
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.add_offsets_to_txn import (
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.protocol.apis.add_offsets_to_txn import (
     ADD_OFFSETS_TO_TXN,
     AddOffsetsToTxnRequest,
     AddOffsetsToTxnResponse,
 )
-from kafkalite.formats.schemas.internal_records import check_group_id
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.system.loop.threads import COMMITS
 
 KNOWS_FENCING: Final = 2
 

@@ -5,22 +5,22 @@ Either all partitions are added or none.
 
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.add_partitions_to_txn import (
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.add_partitions_to_txn import (
     ADD_PARTITIONS_TO_TXN,
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.model import TopicPartition
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of, fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.system.loop.threads import COMMITS
 
 KNOWS_FENCING: Final = 2
 LAST_OF_CLIENTS: Final = 3

@@ -10,29 +10,29 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from kafkalite import config
-from kafkalite.aio.threads import CHORES, READS, SCANS
 from kafkalite.api.topic import Topic
 from kafkalite.backend import AccessPolicy, Admin, RemoteAccess, Topics
 from kafkalite.common.scheduled import SUFFIX
-from kafkalite.common.signatures import TopicDescription, TopicReference, signature_of
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
-from kafkalite.formats.schemas.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
-from kafkalite.formats.schemas.extension import Failure
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
+from kafkalite.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
+from kafkalite.protocol.extension import Failure
+from kafkalite.protocol.signatures import TopicDescription, TopicReference, signature_of
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import identified_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.topics import MAX_QUOTED, PartitionBudget, check_count
+from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_count
 from kafkalite.stats import PartitionStats
 from kafkalite.storage import catalog_changes, delayed
-from kafkalite.storage.acls import read_acls, restriction
-from kafkalite.storage.quotas import CONSUMER
+from kafkalite.storage.access.acls import read_acls, restriction
+from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.storage.access.users import first_credentials
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.storage.users import first_credentials
+from kafkalite.system.loop.threads import CHORES, READS, SCANS
 from kafkalite.system.network import host_and_port
 
 _PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]

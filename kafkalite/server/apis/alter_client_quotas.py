@@ -4,21 +4,21 @@
 controller mutations; those have no equivalent here, so they are refused.
 """
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.formats.schemas.apis.alter_client_quotas import (
+from kafkalite.protocol.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlterClientQuotasResponse,
     AlteredEntry,
     EntryData,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.quotas import alter_quotas
+from kafkalite.storage.access.quotas import alter_quotas
+from kafkalite.system.loop.threads import CHORES
 
 
 async def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:

@@ -8,9 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kafkalite import config
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.alter_configs import (
+from kafkalite.protocol.apis.alter_configs import (
     ALTER_CONFIGS,
     AlterConfigsRequest,
     AlterConfigsResourceResponse,
@@ -23,6 +22,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage import catalog_changes, group_config
+from kafkalite.system.loop.threads import CHORES
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 

@@ -1,20 +1,20 @@
 """AlterReplicaLogDirs, versions 1 and 2: the store is a broker's only log directory, so a replica can only stay."""
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.alter_replica_log_dirs import (
+from kafkalite.protocol.apis.alter_replica_log_dirs import (
     ALTER_REPLICA_LOG_DIRS,
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import SCANS
 
 
 async def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:

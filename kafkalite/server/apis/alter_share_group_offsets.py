@@ -1,8 +1,12 @@
 """AlterShareGroupOffsets, version 0: set the offsets of a share group without members, or of a new one."""
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import alter_offsets
+from kafkalite.local.share_groups.state import ShareState
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.alter_share_group_offsets import (
     ALTER_SHARE_GROUP_OFFSETS,
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
@@ -10,16 +14,12 @@ from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
     ResponsePartition,
     ResponseTopic,
 )
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import alter_offsets
-from kafkalite.local.share_groups.state import ShareState
-from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def alter_share_group_offsets(

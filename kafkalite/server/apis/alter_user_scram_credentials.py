@@ -4,10 +4,9 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS, check_user_name
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
+from kafkalite.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     AlterUserScramCredentialsResponse,
@@ -15,13 +14,14 @@ from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.describe_user_scram_credentials import NUMBERS
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.users import Credential, change_user, credentials, of_salted
+from kafkalite.storage.access.users import Credential, change_user, credentials, of_salted
+from kafkalite.system.loop.threads import CHORES
 
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
 

@@ -9,18 +9,18 @@ The feature `transaction.version` 2 makes clients use the second version of the 
 
 import re
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.api_versions import (
+from kafkalite.protocol.apis.api_versions import (
     API_VERSIONS,
     ApiVersionsRequest,
     ApiVersionsResponse,
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_SOFTWARE = 3
 SOFTWARE = re.compile(r"(?![.-])[a-zA-Z0-9.-]++(?<![.-])")

@@ -1,4 +1,4 @@
-"""Commit, version 0: authorize and validate each commit, then queue it (`server.commits`).
+"""Commit, version 0: authorize and validate each commit, then queue it (`server.logs.commits`).
 
 Batches need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit. An expectation
 needs READ on its topic, because a conflict reveals whether a key exists.
@@ -8,7 +8,6 @@ import struct
 from collections.abc import Callable
 from functools import cache, partial
 
-from kafkalite.aio.threads import READS, SCANS
 from kafkalite.common.encoder import missing_key, too_large
 from kafkalite.common.offsets import check_offset_values
 from kafkalite.common.operation import Append, Expectation
@@ -26,12 +25,16 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownPartitionError,
 )
+from kafkalite.formats.codec.encoder import MAX_STRING_SIZE
+from kafkalite.formats.codec.internal_records import check_group_id, check_transactional_id
 from kafkalite.formats.records import compression, envelope, native_check
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
 from kafkalite.formats.records.kafka_v2 import Budget
 from kafkalite.formats.records.native_check import CheckedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.schemas.apis.commit import (
+from kafkalite.local.read import log_reader
+from kafkalite.model import AclOperation
+from kafkalite.protocol.apis.commit import (
     COMMIT,
     MAX_COMMITS,
     MAX_ITEMS,
@@ -42,26 +45,23 @@ from kafkalite.formats.schemas.apis.commit import (
     CommitResult,
     Status,
 )
-from kafkalite.formats.schemas.encoder import MAX_STRING_SIZE
-from kafkalite.formats.schemas.extension import Failure
-from kafkalite.formats.schemas.internal_records import check_group_id, check_transactional_id
-from kafkalite.local.read import log_reader
-from kafkalite.model import AclOperation
+from kafkalite.protocol.extension import Failure
 from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
 from kafkalite.server.call import Call
-from kafkalite.server.commits import Offsets, PendingCommit, Target
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
-from kafkalite.server.letters import checked_letter
 from kafkalite.server.limits import Limits
-from kafkalite.server.partition_log import request_budget
-from kafkalite.server.produce_rules import check_replicas
+from kafkalite.server.logs.commits import Offsets, PendingCommit, Target
+from kafkalite.server.logs.dead_letters import checked_letter
+from kafkalite.server.logs.partition_log import request_budget
+from kafkalite.server.logs.produce_rules import check_replicas
 from kafkalite.storage import append_rules
+from kafkalite.storage.access.quotas import PRODUCER
 from kafkalite.storage.delayed import queue_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal import DELAYED_LOG
-from kafkalite.storage.quotas import PRODUCER
+from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.system import clock
+from kafkalite.system.loop.threads import READS, SCANS
 
 FindTopic = Callable[[str, bytes, AclOperation], TopicState]
 _BROKEN_RULES = (

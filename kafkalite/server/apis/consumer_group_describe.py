@@ -3,9 +3,12 @@
 A classic group is reported as not found, and tools then fall back to DescribeGroups.
 """
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.formats.schemas.apis.consumer_group_describe import (
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import try_remove_dead
+from kafkalite.local.groups.group_log import TopicLookup, living_group
+from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
+from kafkalite.protocol.apis.consumer_group_describe import (
     CONSUMER_GROUP_DESCRIBE,
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -13,17 +16,14 @@ from kafkalite.formats.schemas.apis.consumer_group_describe import (
     DescribedGroup,
     TopicPartitions,
 )
-from kafkalite.formats.schemas.apis.consumer_group_describe import Member as DescribedMember
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import try_remove_dead
-from kafkalite.local.groups.group_log import TopicLookup, living_group
-from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
+from kafkalite.protocol.apis.consumer_group_describe import Member as DescribedMember
 from kafkalite.server.call import Call
-from kafkalite.server.consumer_groups import ASSIGNORS
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.consumer_groups import ASSIGNORS
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.loop.threads import SCANS
 
 CLASSIC_TYPE, CONSUMER_TYPE = 0, 1
 KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}

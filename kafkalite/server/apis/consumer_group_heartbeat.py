@@ -3,22 +3,22 @@
 from collections.abc import Sequence
 from functools import partial
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
+from kafkalite.local.groups.state_machine import STATIC_LEAVE_EPOCH
+from kafkalite.protocol.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     TopicPartitions,
 )
-from kafkalite.local.groups.state_machine import STATIC_LEAVE_EPOCH
 from kafkalite.server.call import Call
-from kafkalite.server.consumer_groups import TopicAccess
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of, refuse_blank
+from kafkalite.server.groups.consumer_groups import TopicAccess
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
-from kafkalite.server.topics import check_subscription
+from kafkalite.server.logs.topics import check_subscription
+from kafkalite.system.loop.threads import READS
 
 
 async def consumer_group_heartbeat(

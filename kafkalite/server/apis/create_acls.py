@@ -3,25 +3,25 @@
 The first ACLs forbid everything else, so they are refused if the client would lose the permission to change them.
 """
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.common.acls import check_acl
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.formats.schemas.apis.create_acls import (
+from kafkalite.model import Acl
+from kafkalite.protocol.apis.create_acls import (
     CREATE_ACLS,
     AclCreation,
     AclCreationResult,
     CreateAclsRequest,
     CreateAclsResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.model import Acl
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.rights import OPERATIONS
-from kafkalite.storage.acls import add_acls
+from kafkalite.server.security.permissions import OPERATIONS
+from kafkalite.storage.access.acls import add_acls
+from kafkalite.system.loop.threads import CHORES
 
 
 async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:

@@ -1,16 +1,16 @@
 """CreateDelegationToken, versions 1 to 3: refused, as by a Kafka broker without `delegation.token.secret.key`."""
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.create_delegation_token import (
+from kafkalite.protocol.apis.create_delegation_token import (
     CREATE_DELEGATION_TOKEN,
     CreateDelegationTokenRequest,
     CreateDelegationTokenResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.server.authentication import ANONYMOUS
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.security.authentication import ANONYMOUS
+from kafkalite.system.loop.threads import READS
 
 
 def token_refusal(call: Call) -> int:

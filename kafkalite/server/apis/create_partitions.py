@@ -1,20 +1,20 @@
 """CreatePartitions, versions 0 to 3: add partitions to topics; `count` is the new total."""
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.create_partitions import (
+from kafkalite.protocol.apis.create_partitions import (
     CREATE_PARTITIONS,
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
     CreatePartitionsTopicResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
+from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
+from kafkalite.system.loop.threads import CHORES
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:

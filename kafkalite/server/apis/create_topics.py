@@ -7,10 +7,10 @@ from collections.abc import Collection
 from typing import Any
 
 from kafkalite import config
-from kafkalite.aio.threads import CHORES
 from kafkalite.common.topic_state import check_name
 from kafkalite.errors import ConfigError, InvalidRequestError, InvalidTopicError, KafkaliteError
-from kafkalite.formats.schemas.apis.create_topics import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.protocol.apis.create_topics import (
     CREATE_TOPICS,
     CreatableTopic,
     CreatableTopicConfigs,
@@ -18,15 +18,15 @@ from kafkalite.formats.schemas.apis.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
-from kafkalite.server.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
+from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import CHORES
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:

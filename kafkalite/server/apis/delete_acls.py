@@ -1,8 +1,8 @@
 """DeleteAcls, versions 1 to 3: delete the ACLs that match filters."""
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.delete_acls import (
+from kafkalite.model import Acl
+from kafkalite.protocol.apis.delete_acls import (
     DELETE_ACLS,
     DeleteAclsFilter,
     DeleteAclsFilterResult,
@@ -10,14 +10,14 @@ from kafkalite.formats.schemas.apis.delete_acls import (
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from kafkalite.model import Acl
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, passes
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.rights import OPERATIONS
-from kafkalite.storage.acls import delete_acls as delete
+from kafkalite.server.security.permissions import OPERATIONS
+from kafkalite.storage.access.acls import delete_acls as delete
+from kafkalite.system.loop.threads import CHORES
 
 
 async def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:

@@ -1,19 +1,19 @@
 """DeleteGroups, versions 0 to 2: delete groups without members, of any type, with their committed offsets."""
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
-from kafkalite.formats.schemas.apis.delete_groups import (
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import delete_group
+from kafkalite.protocol.apis.delete_groups import (
     DELETE_GROUPS,
     DeletableGroupResult,
     DeleteGroupsRequest,
     DeleteGroupsResponse,
 )
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import delete_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
-from kafkalite.formats.schemas.apis.delete_records import (
+from kafkalite.local.read.log_reader import bounds
+from kafkalite.protocol.apis.delete_records import (
     DELETE_RECORDS,
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
@@ -13,12 +13,12 @@ from kafkalite.formats.schemas.apis.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.local.read.log_reader import bounds
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import CHORES
 
 ALL = -1
 

@@ -1,21 +1,21 @@
 """DeleteShareGroupOffsets, version 0: delete the state of topics in a share group without members."""
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.delete_share_group_offsets import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.local.groups.admin import delete_offsets
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.delete_share_group_offsets import (
     DELETE_SHARE_GROUP_OFFSETS,
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse,
     ResponseTopic,
 )
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.local.groups.admin import delete_offsets
-from kafkalite.model import TopicPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def delete_share_group_offsets(

@@ -3,21 +3,21 @@
 import contextlib
 from collections.abc import Sequence
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.delete_topics import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.protocol.apis.delete_topics import (
     DELETE_TOPICS,
     DeletableTopicResult,
     DeleteTopicsRequest,
     DeleteTopicsResponse,
     DeleteTopicState,
 )
-from kafkalite.formats.schemas.fields import NO_UUID
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.topics import named_twice, repeated
+from kafkalite.server.logs.topics import named_twice, repeated
+from kafkalite.system.loop.threads import CHORES
 
 
 async def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:

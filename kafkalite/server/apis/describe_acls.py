@@ -4,25 +4,25 @@ from collections.abc import Callable, Mapping
 from itertools import groupby
 from typing import Final, TypeVar
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.common.acls import has_name
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.delete_acls import DeleteAclsFilter
-from kafkalite.formats.schemas.apis.describe_acls import (
+from kafkalite.model import Acl, PatternType, Permission, ResourceType
+from kafkalite.protocol.apis.delete_acls import DeleteAclsFilter
+from kafkalite.protocol.apis.describe_acls import (
     DESCRIBE_ACLS,
     AclDescription,
     DescribeAclsRequest,
     DescribeAclsResource,
     DescribeAclsResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.model import Acl, PatternType, Permission, ResourceType
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.rights import OPERATIONS
-from kafkalite.storage.acls import acls_of
+from kafkalite.server.security.permissions import OPERATIONS
+from kafkalite.storage.access.acls import acls_of
+from kafkalite.system.loop.threads import SCANS
 
 W = TypeVar("W", bound=str)
 

@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.describe_client_quotas import (
+from kafkalite.protocol.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
     DescribeClientQuotasRequest,
@@ -14,12 +13,13 @@ from kafkalite.formats.schemas.apis.describe_client_quotas import (
     EntryData,
     ValueData,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.storage.quotas import Entity, Quotas, quotas_of
+from kafkalite.storage.access.quotas import Entity, Quotas, quotas_of
+from kafkalite.system.loop.threads import SCANS
 
 EXACTLY: Final = 0
 DEFAULT: Final = 1

@@ -2,18 +2,18 @@
 
 from typing import Final
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.describe_cluster import (
+from kafkalite.protocol.apis.describe_cluster import (
     DESCRIBE_CLUSTER,
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
-from kafkalite.server.rights import NOT_ASKED
+from kafkalite.server.security.permissions import NOT_ASKED
+from kafkalite.system.loop.threads import READS
 
 BROKERS: Final = 1
 CONTROLLERS: Final = 2

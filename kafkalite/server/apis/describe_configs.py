@@ -2,10 +2,10 @@
 
 from typing import Any, Final
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError, UnknownTopicError
-from kafkalite.formats.schemas.apis.describe_configs import (
+from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.protocol.apis.describe_configs import (
     DESCRIBE_CONFIGS,
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -13,14 +13,14 @@ from kafkalite.formats.schemas.apis.describe_configs import (
     DescribeConfigsResponse,
     DescribeConfigsResult,
 )
-from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.topics import MAX_QUOTED
+from kafkalite.server.logs.topics import MAX_QUOTED
 from kafkalite.storage import group_config
+from kafkalite.system.loop.threads import SCANS
 
 SENSITIVE: Final = {"super.users"}
 """Settings whose values are withheld, as in Kafka: this one names users."""

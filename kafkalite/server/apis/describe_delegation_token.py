@@ -1,7 +1,6 @@
 """DescribeDelegationToken, versions 1 to 3: refused, because there are no delegation tokens."""
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.describe_delegation_token import (
+from kafkalite.protocol.apis.describe_delegation_token import (
     DESCRIBE_DELEGATION_TOKEN,
     DescribeDelegationTokenRequest,
     DescribeDelegationTokenResponse,
@@ -10,6 +9,7 @@ from kafkalite.server.apis.create_delegation_token import token_refusal
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def describe_delegation_token(

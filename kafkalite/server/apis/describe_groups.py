@@ -6,29 +6,29 @@ classic group, so that every tool shows the members in local processes.
 
 from collections import defaultdict
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.formats.schemas.apis.describe_groups import (
+from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.codec.group_records import LOCAL_HOST
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import outline, try_remove_dead
+from kafkalite.model import GroupInfo
+from kafkalite.model import GroupMember as Embedded
+from kafkalite.protocol.apis.describe_groups import (
     DESCRIBE_GROUPS,
     DescribedGroup,
     DescribedGroupMember,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
 )
-from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
-from kafkalite.formats.schemas.group_records import LOCAL_HOST
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import outline, try_remove_dead
-from kafkalite.model import GroupInfo
-from kafkalite.model import GroupMember as Embedded
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import State
-from kafkalite.server.classic_group import ClassicGroup
-from kafkalite.server.classic_groups import ClassicGroups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.classic_events import State
+from kafkalite.server.groups.classic_groups import ClassicGroups
+from kafkalite.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import SCANS
 
 
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:

@@ -2,8 +2,7 @@
 
 from itertools import groupby
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.describe_log_dirs import (
+from kafkalite.protocol.apis.describe_log_dirs import (
     DESCRIBE_LOG_DIRS,
     DescribeLogDirsPartition,
     DescribeLogDirsRequest,
@@ -14,8 +13,9 @@ from kafkalite.formats.schemas.apis.describe_log_dirs import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
 from kafkalite.system import disk
+from kafkalite.system.loop.threads import SCANS
 
 
 async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:

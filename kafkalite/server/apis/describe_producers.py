@@ -3,9 +3,10 @@
 from collections.abc import Mapping
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.describe_producers import (
+from kafkalite.local.transactions.transaction_log import COORDINATOR_EPOCH
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.describe_producers import (
     DESCRIBE_PRODUCERS,
     DescribeProducersRequest,
     DescribeProducersResponse,
@@ -13,13 +14,12 @@ from kafkalite.formats.schemas.apis.describe_producers import (
     ProducerState,
     TopicResponse,
 )
-from kafkalite.local.transactions.transaction_log import COORDINATOR_EPOCH
-from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.topics import lookup_code_of
-from kafkalite.storage.index import ProducerState as StoredProducerState
+from kafkalite.server.logs.topics import lookup_code_of
+from kafkalite.storage.index.index import ProducerState as StoredProducerState
+from kafkalite.system.loop.threads import SCANS
 
 NO_COORDINATOR_EPOCH: Final = -1
 NO_SEQUENCE: Final = -1

@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.describe_quorum import (
+from kafkalite.protocol.apis.describe_quorum import (
     DESCRIBE_QUORUM,
     DescribeQuorumRequest,
     DescribeQuorumResponse,
@@ -13,14 +12,15 @@ from kafkalite.formats.schemas.apis.describe_quorum import (
     QuorumTopic,
     ReplicaState,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.server.brokers import Brokers
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
+from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.system import clock
+from kafkalite.system.loop.threads import SCANS
 
 METADATA: Final = "__cluster_metadata"
 """What Kafka calls this log. No client can read it."""

@@ -3,9 +3,11 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, InvalidGroupIdError, KafkaliteError, UnknownTopicError
-from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.local.share_groups.admin import has_state
+from kafkalite.model import GroupPartition
+from kafkalite.protocol.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse,
@@ -14,14 +16,12 @@ from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
     ResponsePartition,
     ResponseTopic,
 )
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.local.share_groups.admin import has_state
-from kafkalite.model import GroupPartition
 from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import SCANS
 
 NOT_KNOWN: Final = -1
 """The start offset of a partition until its first acknowledgement, expired lock or reset, as in Kafka."""

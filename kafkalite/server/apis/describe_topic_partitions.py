@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.describe_topic_partitions import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.protocol.apis.describe_topic_partitions import (
     DESCRIBE_TOPIC_PARTITIONS,
     Cursor,
     DescribeTopicPartitionsRequest,
@@ -13,13 +13,13 @@ from kafkalite.formats.schemas.apis.describe_topic_partitions import (
     DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import NOT_ASKED, REFUSALS
-from kafkalite.server.topics import lookup_code_of
+from kafkalite.server.logs.topics import lookup_code_of
+from kafkalite.server.security.permissions import NOT_ASKED, REFUSALS
+from kafkalite.system.loop.threads import READS
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
 """The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""

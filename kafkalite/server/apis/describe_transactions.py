@@ -2,20 +2,20 @@
 
 from itertools import groupby
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.describe_transactions import (
+from kafkalite.local.transactions.transaction_log import read
+from kafkalite.protocol.apis.describe_transactions import (
     DESCRIBE_TRANSACTIONS,
     DescribeTransactionsRequest,
     DescribeTransactionsResponse,
     TopicData,
     TransactionState,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.local.transactions.transaction_log import read
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import SCANS
 
 
 async def describe_transactions(request: DescribeTransactionsRequest, call: Call) -> DescribeTransactionsResponse:

@@ -2,21 +2,21 @@
 
 from typing import Final
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.describe_user_scram_credentials import (
+from kafkalite.protocol.apis.describe_user_scram_credentials import (
     DESCRIBE_USER_SCRAM_CREDENTIALS,
     CredentialInfo,
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.topics import repeated
-from kafkalite.storage.users import credentials, user_names
+from kafkalite.server.logs.topics import repeated
+from kafkalite.storage.access.users import credentials, user_names
+from kafkalite.system.loop.threads import SCANS
 
 NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """Kafka's numbers for the mechanisms."""

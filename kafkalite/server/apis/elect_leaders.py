@@ -1,19 +1,19 @@
 """ElectLeaders, versions 0 to 2: every partition has its one replica as its leader, so there is nothing to elect."""
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.elect_leaders import (
+from kafkalite.protocol.apis.elect_leaders import (
     ELECT_LEADERS,
     ElectLeadersRequest,
     ElectLeadersResponse,
     PartitionResult,
     ReplicaElectionResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import SCANS
 
 
 async def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:

@@ -6,15 +6,15 @@ lost, it gets the same one.
 
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.end_txn import END_TXN, EndTxnRequest, EndTxnResponse
 from kafkalite.local.transactions.state_machine import TransactionalId
+from kafkalite.protocol.apis.end_txn import END_TXN, EndTxnRequest, EndTxnResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.system.loop.threads import COMMITS
 
 KNOWS_FENCING: Final = 2
 FIRST_WITH_EPOCH: Final = 5

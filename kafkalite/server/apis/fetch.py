@@ -9,9 +9,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.fetch import (
+from kafkalite.protocol.apis.fetch import (
     FETCH,
     AbortedTransaction,
     FetchableTopicResponse,
@@ -20,17 +19,18 @@ from kafkalite.formats.schemas.apis.fetch import (
     FetchTopic,
     PartitionData,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import UNSPECIFIED, mismatch
 from kafkalite.server.limits import Limits
-from kafkalite.server.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
+from kafkalite.server.logs.leader_epoch import UNSPECIFIED, mismatch
+from kafkalite.server.logs.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
 from kafkalite.server.request_stream import SMALL_BYTES
-from kafkalite.storage.quotas import CONSUMER
+from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import READS
 
 FULL_FETCH_EPOCHS: Final = (0, -1)
 """Session epochs of a request that names all its partitions. Its session id does not matter."""

@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.find_coordinator import (
+from kafkalite.model import ResourceType
+from kafkalite.protocol.apis.find_coordinator import (
     FIND_COORDINATOR,
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.model import ResourceType
-from kafkalite.server.brokers import Brokers
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
+from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import READS
 
 KINDS: Final[Sequence[ResourceType]] = ("GROUP", "TRANSACTIONAL_ID")
 """What a key is, by its type."""

@@ -1,13 +1,13 @@
 """Heartbeat, versions 0 to 4: a member of a classic group is alive, and learns whether it must join again."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.heartbeat import HEARTBEAT, HeartbeatRequest, HeartbeatResponse
+from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest, HeartbeatResponse
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Heartbeat, HeartbeatResult
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.classic_events import Heartbeat, HeartbeatResult
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:

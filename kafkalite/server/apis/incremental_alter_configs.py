@@ -1,7 +1,6 @@
 """IncrementalAlterConfigs, versions 0 and 1: set or delete single settings, or add and remove items of a list."""
 
-from kafkalite.aio.threads import CHORES
-from kafkalite.formats.schemas.apis.incremental_alter_configs import (
+from kafkalite.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterConfigsResourceResponse,
     IncrementalAlterConfigsRequest,
@@ -11,6 +10,7 @@ from kafkalite.server.apis.alter_configs import Alteration, Change, alter_all
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def incremental_alter_configs(

@@ -7,19 +7,15 @@ previous producer, and aborts its open transaction.
 
 from typing import Final
 
-from kafkalite.aio.threads import READS
 from kafkalite.common.operation import new_producer_id
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.init_producer_id import (
-    INIT_PRODUCER_ID,
-    InitProducerIdRequest,
-    InitProducerIdResponse,
-)
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest, InitProducerIdResponse
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, fencing_code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 KNOWS_FENCING: Final = 4
 

@@ -1,21 +1,16 @@
 """JoinGroup, versions 0 to 9: join a classic group. The response is sent when all members have joined."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.join_group import (
-    JOIN_GROUP,
-    JoinGroupRequest,
-    JoinGroupResponse,
-    JoinGroupResponseMember,
-)
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.internal_records import check_group_id
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.protocol.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Join, Joined, Protocol
-from kafkalite.server.classic_groups import new_member_id
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.groups.classic_events import Join, Joined, Protocol
+from kafkalite.server.groups.classic_groups import new_member_id
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:

@@ -1,8 +1,7 @@
 """LeaveGroup, versions 0 to 5: members leave a group, or are removed; several per request from version 3 on."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.leave_group import (
+from kafkalite.protocol.apis.leave_group import (
     LEAVE_GROUP,
     LeaveGroupRequest,
     LeaveGroupResponse,
@@ -10,10 +9,11 @@ from kafkalite.formats.schemas.apis.leave_group import (
     MemberResponse,
 )
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Leave, Leaving, Left
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
+from kafkalite.server.groups.classic_events import Leave, Leaving, Left
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupResponse:

@@ -3,20 +3,20 @@
 Version 0 asks for client metrics; there are none.
 """
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.list_config_resources import (
+from kafkalite.protocol.apis.list_config_resources import (
     LIST_CONFIG_RESOURCES,
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.configs import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.storage import group_config
+from kafkalite.system.loop.threads import SCANS
 
 
 async def list_config_resources(request: ListConfigResourcesRequest, call: Call) -> ListConfigResourcesResponse:

@@ -1,12 +1,12 @@
 """ListGroups, versions 0 to 5: all groups of the store, including share groups and those of embedded members."""
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.local.groups.admin import group_ids, outline, try_remove_dead
 from kafkalite.local.groups.group_log import living_group
+from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.system.loop.threads import SCANS
 
 
 async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsResponse:

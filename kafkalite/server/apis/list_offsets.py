@@ -7,9 +7,8 @@ A replicated store's leader first proves that it still leads, so that a read nev
 from collections import Counter
 from typing import Final
 
-from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import KafkaliteError, NotLeaderError
-from kafkalite.formats.schemas.apis.list_offsets import (
+from kafkalite.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
@@ -17,14 +16,15 @@ from kafkalite.formats.schemas.apis.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import mismatch
 from kafkalite.server.limits import Limits
-from kafkalite.server.partition_log import EARLIEST, GREATEST_TIMESTAMP, LATEST
+from kafkalite.server.logs.leader_epoch import mismatch
+from kafkalite.server.logs.partition_log import EARLIEST, GREATEST_TIMESTAMP, LATEST
 from kafkalite.system import clock
+from kafkalite.system.loop.threads import READS, SCANS
 
 EARLIEST_LOCAL: Final = -4
 LATEST_REMOTE: Final = -5

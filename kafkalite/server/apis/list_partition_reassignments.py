@@ -1,7 +1,6 @@
 """ListPartitionReassignments, version 0: every broker has every partition, so none is ever moving."""
 
-from kafkalite.aio.threads import SCANS
-from kafkalite.formats.schemas.apis.list_partition_reassignments import (
+from kafkalite.protocol.apis.list_partition_reassignments import (
     LIST_PARTITION_REASSIGNMENTS,
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
@@ -9,7 +8,8 @@ from kafkalite.formats.schemas.apis.list_partition_reassignments import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import SCANS
 
 
 async def list_partition_reassignments(

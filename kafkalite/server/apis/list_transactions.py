@@ -1,21 +1,21 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.list_transactions import (
+from kafkalite.local.transactions.state_machine import State, TransactionalId
+from kafkalite.local.transactions.transaction_log import transactional_ids
+from kafkalite.protocol.apis.list_transactions import (
     LIST_TRANSACTIONS,
     ListTransactionsRequest,
     ListTransactionsResponse,
     TransactionState,
 )
-from kafkalite.local.transactions.state_machine import State, TransactionalId
-from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.patterns import matching
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.patterns import matching
 from kafkalite.system import clock
+from kafkalite.system.loop.threads import SCANS
 
 TRANSIENT_STATES = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
 """Kafka's further states. No transaction is ever in one of them here."""

@@ -6,24 +6,24 @@ that a crash cannot take back what a client has read.
 
 from typing import NamedTuple
 
-from kafkalite.aio.threads import READS
 from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, envelope, native
 from kafkalite.formats.records.compression import NONE
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
-from kafkalite.formats.schemas.apis.lookup import LOOKUP, LookupRequest, LookupResponse
-from kafkalite.formats.schemas.extension import Failure
 from kafkalite.local.read import log_reader
+from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest, LookupResponse
+from kafkalite.protocol.extension import Failure
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import BatchRow
-from kafkalite.storage.quotas import CONSUMER
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.loop.threads import READS
 
 
 class _KeyEntry(NamedTuple):

@@ -10,10 +10,10 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS, READS
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
-from kafkalite.formats.schemas.apis.metadata import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.protocol.apis.metadata import (
     METADATA,
     MetadataRequest,
     MetadataRequestTopic,
@@ -22,16 +22,16 @@ from kafkalite.formats.schemas.apis.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.server.brokers import Brokers
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
+from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import NOT_ASKED
-from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
+from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
+from kafkalite.server.security.permissions import NOT_ASKED
+from kafkalite.system.loop.threads import COMMITS, READS
 
 FIRST_WITHOUT_NAME: Final = 12
 """The first version in which a topic may be named by its id."""

@@ -7,9 +7,10 @@ offsets: each continues where the other stopped.
 
 from collections.abc import Mapping
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.offset_commit import (
+from kafkalite.local.groups.group_log import Committed
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestTopic,
@@ -17,14 +18,13 @@ from kafkalite.formats.schemas.apis.offset_commit import (
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from kafkalite.local.groups.group_log import Committed
-from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
-from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.coordinator import Groups
 from kafkalite.server.limits import Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_MEMBER_EPOCH = 9
 

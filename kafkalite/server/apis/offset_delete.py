@@ -4,28 +4,28 @@ import contextlib
 from collections.abc import Sequence
 from functools import partial
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
-from kafkalite.formats.schemas.apis.offset_delete import (
+from kafkalite.formats.codec.consumer_protocol import SubscribedTopics
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import delete_unsubscribed_offsets
+from kafkalite.local.groups.classic_log import CONSUMER_TYPE
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.offset_delete import (
     OFFSET_DELETE,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from kafkalite.formats.schemas.consumer_protocol import SubscribedTopics
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.groups.admin import delete_unsubscribed_offsets
-from kafkalite.local.groups.classic_log import CONSUMER_TYPE
-from kafkalite.model import TopicPartition
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
-from kafkalite.server.classic_group import ClassicGroup
-from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
+from kafkalite.server.groups.classic_state_machine import ClassicGroup
+from kafkalite.server.groups.coordinator import Groups
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:

@@ -8,9 +8,11 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
-from kafkalite.aio.threads import READS, SCANS
 from kafkalite.errors import KafkaliteError, UnknownTopicError
-from kafkalite.formats.schemas.apis.offset_fetch import (
+from kafkalite.local.groups.admin import read_offsets
+from kafkalite.local.groups.group_log import Committed
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestTopic,
@@ -19,14 +21,12 @@ from kafkalite.formats.schemas.apis.offset_fetch import (
     OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.local.groups.admin import read_offsets
-from kafkalite.local.groups.group_log import Committed
-from kafkalite.model import TopicPartition
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
+from kafkalite.system.loop.threads import READS, SCANS
 
 NOTHING = Committed(-1)
 UNSTABLE = Committed(-1)

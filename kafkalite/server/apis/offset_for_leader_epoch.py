@@ -1,8 +1,7 @@
 """OffsetForLeaderEpoch, versions 2 to 4: the end offset of an epoch in a partition; see `leader_epoch`."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
+from kafkalite.protocol.apis.offset_for_leader_epoch import (
     OFFSET_FOR_LEADER_EPOCH,
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
@@ -10,12 +9,13 @@ from kafkalite.formats.schemas.apis.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.leader_epoch import end_of, mismatch
 from kafkalite.server.limits import Limits
+from kafkalite.server.logs.leader_epoch import end_of, mismatch
+from kafkalite.system.loop.threads import READS
 
 
 async def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import compress
 from typing import Any, Final
 
-from kafkalite.aio.threads import READS, SCANS
 from kafkalite.common.topic_state import check_name
 from kafkalite.errors import (
     InvalidProducerEpochError,
@@ -27,8 +26,10 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnknownTopicIdError,
 )
+from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records.envelope import CODEC_BITS, PREFIX_SIZE
-from kafkalite.formats.schemas.apis.produce import (
+from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.protocol.apis.produce import (
     PRODUCE,
     BatchIndexAndErrorMessage,
     PartitionProduceResponse,
@@ -37,17 +38,16 @@ from kafkalite.formats.schemas.apis.produce import (
     TopicProduceData,
     TopicProduceResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
-from kafkalite.server.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
-from kafkalite.server.produce_rules import RefusedRecordsError, check_replicas
-from kafkalite.server.producer_order import Sequenced
-from kafkalite.storage.quotas import PRODUCER
+from kafkalite.server.logs.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
+from kafkalite.server.logs.produce_rules import RefusedRecordsError, check_replicas
+from kafkalite.server.logs.producer_order import Sequenced
+from kafkalite.storage.access.quotas import PRODUCER
+from kafkalite.system.loop.threads import READS, SCANS
 
 ALL: Final = -1
 FIRST_WITH_BATCHES: Final = 3

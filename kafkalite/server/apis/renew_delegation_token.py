@@ -1,7 +1,6 @@
 """RenewDelegationToken, versions 1 to 2: refused, because there are no delegation tokens."""
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.renew_delegation_token import (
+from kafkalite.protocol.apis.renew_delegation_token import (
     RENEW_DELEGATION_TOKEN,
     RenewDelegationTokenRequest,
     RenewDelegationTokenResponse,
@@ -10,6 +9,7 @@ from kafkalite.server.apis.create_delegation_token import token_refusal
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def renew_delegation_token(_request: RenewDelegationTokenRequest, call: Call) -> RenewDelegationTokenResponse:

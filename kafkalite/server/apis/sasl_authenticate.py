@@ -1,18 +1,18 @@
 """SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure closes the connection."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import AuthenticationError
-from kafkalite.formats.schemas.apis.sasl_authenticate import (
+from kafkalite.log import log
+from kafkalite.protocol.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.log import log
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> SaslAuthenticateResponse:

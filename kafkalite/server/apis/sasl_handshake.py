@@ -3,13 +3,13 @@
 Version 0, of clients before Kafka 1.0, would continue with messages without a header. It is refused.
 """
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
-from kafkalite.formats.schemas.error_codes import ErrorCode
 from kafkalite.log import log
+from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.system.loop.threads import READS
 
 
 async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHandshakeResponse:

@@ -9,8 +9,6 @@ from functools import partial
 from itertools import count
 from typing import Any, Final
 
-from kafkalite.aio.threads import COMMITS, READS, SCANS
-from kafkalite.aio.waiting import NothingYet, nothing_yet
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
     MAX_DELAY_MS,
@@ -24,8 +22,13 @@ from kafkalite.backend import (
 )
 from kafkalite.config import MIB
 from kafkalite.errors import FencedMemberError, InvalidRequestError, KafkaliteError, NotLeaderError, UnsupportedError
+from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records import envelope, native
-from kafkalite.formats.schemas.apis.share import (
+from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.share_groups.member import LocalShareMember
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.share import (
     ACKNOWLEDGE_TYPES,
     SHARE,
     AcquiredData,
@@ -37,18 +40,15 @@ from kafkalite.formats.schemas.apis.share import (
     ShareResponse,
     SpanState,
 )
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.formats.serde import resolve, resolve_key
-from kafkalite.local.share_groups.member import LocalShareMember
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET
-from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of
+from kafkalite.server.groups.share_groups import Attached
 from kafkalite.server.limits import Limits
-from kafkalite.server.share_groups import Attached
-from kafkalite.storage.quotas import CONSUMER
+from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import COMMITS, READS, SCANS
+from kafkalite.system.loop.waiting import NothingYet, nothing_yet
 
 MAX_RECORDS: Final = 4096
 MAX_BYTES: Final = 16 * MIB

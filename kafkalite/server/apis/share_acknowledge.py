@@ -1,21 +1,21 @@
 """ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without acquiring more."""
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.share_acknowledge import (
+from kafkalite.protocol.apis.share_acknowledge import (
     SHARE_ACKNOWLEDGE,
     PartitionData,
     ShareAcknowledgeRequest,
     ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.share_fetch import SAME_LEADER, acknowledgements, check_names
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.groups.share_groups import CLOSE, OPEN
 from kafkalite.server.limits import Limits
-from kafkalite.server.share_groups import CLOSE, OPEN
+from kafkalite.system.loop.threads import COMMITS
 
 
 async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> ShareAcknowledgeResponse:

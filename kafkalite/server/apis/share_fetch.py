@@ -11,11 +11,12 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from kafkalite.aio.threads import COMMITS
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.share_acknowledge import AcknowledgeTopic, ShareAcknowledgeRequest
-from kafkalite.formats.schemas.apis.share_fetch import (
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.state_machine import Acquired
+from kafkalite.protocol.apis.share_acknowledge import AcknowledgeTopic, ShareAcknowledgeRequest
+from kafkalite.protocol.apis.share_fetch import (
     SHARE_FETCH,
     AcknowledgementBatch,
     AcquiredRecords,
@@ -25,20 +26,19 @@ from kafkalite.formats.schemas.apis.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.leader import LeaderIdAndEpoch
-from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.state_machine import Acquired
+from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.protocol.leader import LeaderIdAndEpoch
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.leader_epoch import NOT_LEADING
+from kafkalite.server.groups.share_groups import CLOSE, OPEN, ShareSession
+from kafkalite.server.groups.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
 from kafkalite.server.limits import Limits
-from kafkalite.server.share_groups import CLOSE, OPEN, ShareSession
-from kafkalite.server.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
-from kafkalite.storage.quotas import CONSUMER
+from kafkalite.server.logs.leader_epoch import NOT_LEADING
+from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import COMMITS
 
 MAX_RESPONSE_BYTES: Final = 55 * 1024 * 1024
 MAX_RECORDS: Final = 4096

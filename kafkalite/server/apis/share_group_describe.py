@@ -2,9 +2,11 @@
 
 from collections import defaultdict
 
-from kafkalite.aio.threads import SCANS
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.formats.schemas.apis.share_group_describe import (
+from kafkalite.formats.codec.group_records import LOCAL_HOST
+from kafkalite.local.groups.admin import describe_group
+from kafkalite.model import GroupInfo, GroupMember
+from kafkalite.protocol.apis.share_group_describe import (
     SHARE_GROUP_DESCRIBE,
     Assignment,
     DescribedGroup,
@@ -13,14 +15,12 @@ from kafkalite.formats.schemas.apis.share_group_describe import (
     ShareGroupDescribeResponse,
     TopicPartitions,
 )
-from kafkalite.formats.schemas.group_records import LOCAL_HOST
-from kafkalite.local.groups.admin import describe_group
-from kafkalite.model import GroupInfo, GroupMember
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
+from kafkalite.server.groups.share_member import chosen_id
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.share_member import chosen_id
+from kafkalite.system.loop.threads import SCANS
 
 
 async def share_group_describe(request: ShareGroupDescribeRequest, call: Call) -> ShareGroupDescribeResponse:

@@ -1,22 +1,22 @@
 """ShareGroupHeartbeat, version 1: a Kafka client joins a share group, stays in it, or leaves it."""
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import GroupNotFoundError, InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.share_group_heartbeat import (
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.share_groups.membership import Client
+from kafkalite.protocol.apis.share_group_heartbeat import (
     SHARE_GROUP_HEARTBEAT,
     Assignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
     TopicPartitions,
 )
-from kafkalite.formats.schemas.internal_records import check_group_id
-from kafkalite.local.share_groups.membership import Client
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of, refuse_blank
+from kafkalite.server.groups.share_groups import JOIN, LEAVE
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
-from kafkalite.server.share_groups import JOIN, LEAVE
-from kafkalite.server.topics import check_subscription
+from kafkalite.server.logs.topics import check_subscription
+from kafkalite.system.loop.threads import READS
 
 
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:

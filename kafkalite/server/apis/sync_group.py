@@ -2,15 +2,15 @@
 
 from collections.abc import Hashable
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import KafkaliteError
-from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
-from kafkalite.server.classic_events import Sync, Synced
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.groups.classic_events import Sync, Synced
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_PROTOCOL = 5
 

@@ -7,23 +7,23 @@ the member that read the records, which must still be in the group (KIP-447).
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from kafkalite.aio.threads import READS
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.txn_offset_commit import (
+from kafkalite.local.groups.group_log import Committed
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.txn_offset_commit import (
     TXN_OFFSET_COMMIT,
     TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
 )
-from kafkalite.local.groups.group_log import Committed
-from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
-from kafkalite.server.coordinator import Groups
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of, fencing_code_of
+from kafkalite.server.groups.coordinator import Groups
 from kafkalite.server.limits import Limits
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.system.loop.threads import READS
 
 FIRST_ABORTABLE: Final = 4
 FIRST_THAT_ADDS: Final = 5

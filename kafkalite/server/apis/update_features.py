@@ -1,18 +1,18 @@
 """UpdateFeatures, versions 0 to 2: each feature has one level here, so an update can only confirm it."""
 
-from kafkalite.aio.threads import READS
-from kafkalite.formats.schemas.apis.update_features import (
+from kafkalite.protocol.apis.update_features import (
     UPDATE_FEATURES,
     UpdatableFeatureResult,
     UpdateFeaturesRequest,
     UpdateFeaturesResponse,
 )
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.api_versions import FEATURES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.rights import REFUSALS
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.system.loop.threads import READS
 
 
 async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateFeaturesResponse:

@@ -4,9 +4,9 @@ Kafka marks only the named partitions. Here the whole transaction is aborted and
 timeout, so that the rest cannot be committed. Commit markers are refused: only Kafka's coordinators send them.
 """
 
-from kafkalite.aio.threads import CHORES
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.formats.schemas.apis.write_txn_markers import (
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.apis.write_txn_markers import (
     WRITE_TXN_MARKERS,
     WritableTxnMarker,
     WritableTxnMarkerPartitionResult,
@@ -15,11 +15,11 @@ from kafkalite.formats.schemas.apis.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
-from kafkalite.model import TopicPartition
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.system.loop.threads import CHORES
 
 
 async def write_txn_markers(request: WriteTxnMarkersRequest, call: Call) -> WriteTxnMarkersResponse:

@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
-from kafkalite.aio.batching import MAX_BATCH_BYTES, BatchQueue
-from kafkalite.aio.threads import Threads
+from kafkalite.system.loop.batching import MAX_BATCH_BYTES, BatchQueue
+from kafkalite.system.loop.threads import Threads
 
 
 def test_batches_are_limited_and_each_item_has_its_own_outcome() -> None:

@@ -144,8 +144,8 @@ async def test_a_backups_progress_is_reported_in_the_loop_and_can_end_it(path: P
 
 
 def _then_open(
-    progress: kafkalite.storage.maintenance.backup.Progress,
-) -> kafkalite.storage.maintenance.backup.Progress:
+    progress: kafkalite.storage.copy.backup.Progress,
+) -> kafkalite.storage.copy.backup.Progress:
     def both(done: int, total: int) -> None:
         gate = disk.on_step.__self__  # type: ignore[union-attr]
         asyncio.get_running_loop().call_soon(gate.open)  # once what `progress` raises is noted

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from kafkalite import ConsumerGroup, Topic, TopicPartition
-from kafkalite.api.in_flight import InFlight
+from kafkalite.api.groups.in_flight import InFlight
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, FencedMemberError, OffsetOutOfRangeError, StoreBusyError
 from kafkalite.local.groups.assignment import OwnedPartitions

@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
-from kafkalite.api.acquisitions import Pace
+from kafkalite.api.groups.acquisitions import Pace
 from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     ClosedError,

@@ -28,7 +28,7 @@ from kafkalite.errors import (
 )
 from kafkalite.local.transactions import transaction_log
 from kafkalite.model import RecordMetadata
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background
 from tests.default.storage.kit import Fault, values
 from tests.kit.internals import membership

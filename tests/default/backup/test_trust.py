@@ -26,7 +26,7 @@ from kafkalite.errors import (
     StoreLocationError,
 )
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 from kafkalite.system import clock, health
 from tests.conftest import OpenStore
 from tests.default.backup.test_continuous import DAY, HOUR, SEGMENT, Site, contents, flip, hooked, now, rebuild

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kafkalite import Record
-from kafkalite.cli.consume import as_json_line
+from kafkalite.cli.commands.consume import as_json_line
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, printer, read_json
 from kafkalite.formats.serde import resolve
 

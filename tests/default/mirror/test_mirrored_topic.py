@@ -15,8 +15,8 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import TopicSettingsError
 from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
-from kafkalite.server.partition_log import Appended, PartitionLogs, Produced
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.server.logs.partition_log import Appended, PartitionLogs, Produced
+from kafkalite.server.logs.transactions import ProducerOf
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import offsets, rows
 from tests.kit.wire_client import one_record_batch

@@ -16,7 +16,6 @@ from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Admin, Commit, GroupOffsets, MemberOffsets, RemoteAccess, Source, Topics
 from kafkalite.common.operation import Append, Expectation
-from kafkalite.common.signatures import signature_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     AuthenticationError,
@@ -38,15 +37,17 @@ from kafkalite.errors import (
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.schemas.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
 from kafkalite.formats.serde import resolve
+from kafkalite.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
+from kafkalite.protocol.signatures import signature_of
 from kafkalite.remote import connection as connection_module
-from kafkalite.remote import extensions
-from kafkalite.remote.commit import CommitWriter
 from kafkalite.remote.connection import Connection
-from kafkalite.remote.server import ServerAdmin, ServerTopics
+from kafkalite.remote.native import extensions
+from kafkalite.remote.native.commit import CommitWriter
+from kafkalite.remote.native.server import ServerAdmin, ServerTopics
 from kafkalite.server.apis.admin import METHODS
-from kafkalite.storage import catalog_changes, upload_state
+from kafkalite.storage import catalog_changes
+from kafkalite.storage.journal import upload_state
 from tests.conftest import OpenStore
 from tests.kit.proxy import Cut, Proxy
 

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
-from kafkalite.remote.member import KafkaMember
+from kafkalite.remote.kafka.member import KafkaMember
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])

@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 import kafkalite
-from kafkalite.remote import reader
+from kafkalite.remote.kafka import reader
 
 
 def test_an_end_that_a_broker_did_not_know_yet_ends_no_reading(

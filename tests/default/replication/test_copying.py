@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.replication import copying
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 from tests.conftest import OpenStore
 
 

@@ -43,9 +43,9 @@ from kafkalite.replication.node import Node
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.versions import own_versions
 from kafkalite.replication.watchdog import Watchdog
-from kafkalite.storage import segment
-from kafkalite.storage.follower import Follower
+from kafkalite.storage.journal import segment
 from kafkalite.storage.recovery import End
+from kafkalite.storage.replica.follower import Follower
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until

@@ -14,8 +14,8 @@ from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.replication import scrubber
 from kafkalite.replication.scrubber import Scrubber, verify
-from kafkalite.server.brokers import Replication
-from kafkalite.storage import segment
+from kafkalite.server.cluster_metadata import Replication
+from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from tests.default.server.kit import fetch
 from tests.default.server.test_follower import BROKERS, served

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from kafkalite.cli import cluster
+from kafkalite.cli.commands import cluster
 from kafkalite.replication.versions import own_versions
 
 

@@ -11,7 +11,7 @@ import pytest
 from kafkalite.api.store import engine_of
 from kafkalite.replication import watchdog as watchdog_module
 from kafkalite.replication.watchdog import STALL_SECONDS, Watchdog
-from kafkalite.storage import index
+from kafkalite.storage.index import index
 from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until

@@ -3,8 +3,8 @@
 from typing import Any
 
 from kafkalite.formats.records import kafka_v2
-from kafkalite.formats.schemas.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
-from kafkalite.formats.schemas.apis.produce import (
+from kafkalite.protocol.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
+from kafkalite.protocol.apis.produce import (
     PRODUCE,
     PartitionProduceData,
     PartitionProduceResponse,

@@ -3,11 +3,11 @@
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.formats.schemas.apis.fetch import FETCH
-from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.formats.schemas.apis.produce import PRODUCE
+from kafkalite.protocol.apis import APIS
+from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.protocol.apis.fetch import FETCH
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.produce import PRODUCE
 from kafkalite.server import request_stream
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server, serve

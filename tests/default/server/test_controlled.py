@@ -11,14 +11,14 @@ import kafkalite
 from kafkalite import ControlledServer
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, GroupNotFoundError
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.protocol.apis.produce import PRODUCE
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.controlled import API_KEYS, ERROR_APIS, TOPIC_APIS
 from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, fetch, produce, produce_request, sent
-from tests.default.server.test_rights import LAST_FOR_CLIENTS, codes, request_of
+from tests.default.server.security.test_permissions import LAST_FOR_CLIENTS, codes, request_of
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 

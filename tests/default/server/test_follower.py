@@ -9,28 +9,28 @@ import kafkalite
 from kafkalite import config
 from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
+from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records.envelope import TRANSACTIONAL
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis.admin import ADMIN
-from kafkalite.formats.schemas.apis.commit import COMMIT
-from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.formats.schemas.apis.incremental_alter_configs import (
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis.admin import ADMIN
+from kafkalite.protocol.apis.commit import COMMIT
+from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.formats.schemas.apis.lookup import LOOKUP
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.server.brokers import Brokers, ForwardedRequest, Replication
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.lookup import LOOKUP
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.protocol.apis.produce import PRODUCE
+from kafkalite.server.cluster_metadata import Brokers, ForwardedRequest, Replication
 from kafkalite.server.server import Server
-from kafkalite.storage import index
+from kafkalite.storage.index import index
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, produce_request, sent
-from tests.default.server.test_rights import request_of
+from tests.default.server.security.test_permissions import request_of
 from tests.kit.wire_client import WireClient
 
 LEADER_NOT_AVAILABLE, COORDINATOR_NOT_AVAILABLE, TOPIC_AUTHORIZATION_FAILED = 5, 15, 29

@@ -8,16 +8,13 @@ from functools import partial
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
-    CONSUMER_GROUP_HEARTBEAT,
-    ConsumerGroupHeartbeatRequest,
-)
-from kafkalite.formats.schemas.apis.fetch import FetchRequest
-from kafkalite.formats.schemas.apis.produce import ProduceRequest
-from kafkalite.formats.schemas.apis.sasl_authenticate import SASL_AUTHENTICATE
-from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.formats.schemas.fields import Struct
+from kafkalite.formats.codec.fields import Struct
+from kafkalite.protocol.apis import APIS
+from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
+from kafkalite.protocol.apis.fetch import FetchRequest
+from kafkalite.protocol.apis.produce import ProduceRequest
+from kafkalite.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE
+from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server
 from tests.kit.messages import generated

@@ -10,39 +10,38 @@ import pytest
 import zstandard
 
 import kafkalite
-from kafkalite.aio.threads import READS, SCANS
 from kafkalite.api.store import engine_of
+from kafkalite.formats.codec.encoder import put_varint
+from kafkalite.formats.codec.fields import Array, Struct, fields_of
 from kafkalite.formats.records import compression, envelope, kafka_v2
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.apis.api_versions import API_VERSIONS
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
-    CONSUMER_GROUP_HEARTBEAT,
-    ConsumerGroupHeartbeatRequest,
-)
-from kafkalite.formats.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.formats.schemas.apis.fetch import FETCH
-from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.formats.schemas.apis.join_group import JOIN_GROUP
-from kafkalite.formats.schemas.apis.list_offsets import LIST_OFFSETS
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.formats.schemas.apis.offset_commit import OFFSET_COMMIT
-from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
-from kafkalite.formats.schemas.apis.produce import PRODUCE
-from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.formats.schemas.encoder import put_varint
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.formats.schemas.fields import Array, Struct, fields_of
 from kafkalite.local.read import log_reader
-from kafkalite.server import admission, listener, partition_log, request_stream, topics
+from kafkalite.protocol.apis import APIS
+from kafkalite.protocol.apis.api_versions import API_VERSIONS
+from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
+from kafkalite.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from kafkalite.protocol.apis.fetch import FETCH
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.join_group import JOIN_GROUP
+from kafkalite.protocol.apis.list_offsets import LIST_OFFSETS
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.protocol.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.protocol.apis.produce import PRODUCE
+from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.server import listener, request_stream
 from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.partition_log import PartitionLogs, Produced, Wanted
+from kafkalite.server.groups import admission
+from kafkalite.server.logs import partition_log, topics
+from kafkalite.server.logs.partition_log import PartitionLogs, Produced, Wanted
+from kafkalite.server.logs.transactions import ProducerOf
 from kafkalite.server.server import Server, serve
-from kafkalite.server.transactions import ProducerOf
+from kafkalite.system.loop.threads import READS, SCANS
 from tests.default.formats.records.test_batch import whole
 from tests.default.server.kit import BY_NAME, fetch, fetch_request, produce, produce_request, sent
-from tests.default.server.test_authentication import log_in
+from tests.default.server.security.test_authentication import log_in
+from tests.default.server.security.test_permissions import codes, request_of
 from tests.default.server.test_connection import ASK, is_closed
-from tests.default.server.test_rights import codes, request_of
 from tests.kit.manual_clock import until
 from tests.kit.races import holding_write
 from tests.kit.wire_client import SIZE, WireClient

@@ -26,11 +26,11 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import engine as engine_module
-from kafkalite.storage import segment, superblock
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.frame import Frame
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk, locks
 from kafkalite.system.locks import Lock
 

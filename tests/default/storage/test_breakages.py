@@ -9,8 +9,8 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage import frame
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal import frame
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import (
     LOG,
     Fault,

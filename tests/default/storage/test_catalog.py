@@ -15,8 +15,9 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse
-from kafkalite.storage import catalog, catalog_changes, index
+from kafkalite.storage import catalog, catalog_changes
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index
 from tests.default.storage.kit import values
 
 VALUE = {"id": bytes(16), "logs": [[16, 3]], "settings": {"retention_ms": 5}, "created_ms": 1}

@@ -20,12 +20,14 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import catalog_changes, index, segment
+from kafkalite.storage import catalog_changes
 from kafkalite.storage.commit import NeedsSegment
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.frame import HEADER_SIZE
-from kafkalite.storage.index import ProducerState
-from kafkalite.storage.producers import SEQUENCE_LIMIT, known_batch, next_state
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import ProducerState
+from kafkalite.storage.index.producers import SEQUENCE_LIMIT, known_batch, next_state
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.frame import HEADER_SIZE
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline

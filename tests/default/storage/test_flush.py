@@ -14,13 +14,14 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
-from kafkalite.storage import catalog_changes, index
+from kafkalite.storage import catalog_changes
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.index import Index
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import resolve
-from kafkalite.storage.superblock import State
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import Index
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.superblock import State
 from kafkalite.system import clock, disk, locks
 from tests.default.storage.kit import (
     LOG,

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from kafkalite.errors import UnknownTopicError
-from kafkalite.storage import index, segment, superblock
+from kafkalite.storage.index import index
+from kafkalite.storage.journal import segment, superblock
 from tests.conftest import OpenStore
 from tests.kit.golden_stores import ARCHIVES, DUE, LAYOUTS, TIMESTAMP_MS
 

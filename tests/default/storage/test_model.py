@@ -25,7 +25,7 @@ from hypothesis.stateful import (
 
 import kafkalite
 from kafkalite.errors import OffsetConflictError, UnknownTopicError
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 

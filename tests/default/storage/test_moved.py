@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreGoneError
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.default.storage.kit import values

@@ -20,9 +20,11 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage import index, opening, superblock
-from kafkalite.storage.place import resolve
-from kafkalite.storage.superblock import State
+from kafkalite.storage import opening
+from kafkalite.storage.index import index
+from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.superblock import State
 from kafkalite.system import disk
 from tests.default.storage.kit import Fault, Killed, abandon, abandon_at, copied, reboot, remount, state_of, values
 

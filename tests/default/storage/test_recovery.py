@@ -12,9 +12,10 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError, KafkaliteError, SequenceError
-from kafkalite.storage import catalog_changes, frame, segment
-from kafkalite.storage.frame import Frame
-from kafkalite.storage.place import resolve
+from kafkalite.storage import catalog_changes
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import (
     LOG,

@@ -12,7 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite import StoreFullError, aio
-from kafkalite.storage.segment import FIRST_SIZE
+from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.system import disk
 
 NEEDS_NEW_SEGMENT = bytes(FIRST_SIZE)

@@ -55,7 +55,7 @@ MOUNTS = b"""\
     ],
 )
 def test_a_file_system_is_found_by_the_bytes_of_its_name(path: bytes, kind: str) -> None:
-    from kafkalite.system import linux
+    from kafkalite.system.platforms import linux
 
     assert linux.type_in_mounts(MOUNTS, Path(os.fsdecode(path))) == kind
 

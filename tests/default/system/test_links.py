@@ -11,9 +11,9 @@ import pytest
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.errors import StoreLocationError
-from kafkalite.storage import leadership
-from kafkalite.storage.maintenance.backup import LOCK_NAME, UNFINISHED
-from kafkalite.storage.place import Place, resolve
+from kafkalite.storage.copy.backup import LOCK_NAME, UNFINISHED
+from kafkalite.storage.journal.place import Place, resolve
+from kafkalite.storage.replica import leadership
 
 pytestmark = pytest.mark.needs("symlinks")
 

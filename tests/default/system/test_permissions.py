@@ -10,9 +10,9 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.mirror import Mirror
-from kafkalite.storage import checkpoint
-from kafkalite.storage.maintenance.repair import repair
-from kafkalite.storage.maintenance.vacuum import vacuum
+from kafkalite.storage.index import checkpoint
+from kafkalite.storage.repair.repair import repair
+from kafkalite.storage.repair.vacuum import vacuum
 from kafkalite.system.access import Access
 from kafkalite.system.permissions import of_directory_store
 from tests.default.storage.kit import flip, frames_of

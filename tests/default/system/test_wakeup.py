@@ -221,5 +221,5 @@ def test_an_append_succeeds_although_its_process_can_import_nothing_more(
         topic = store.topic("t")
         engine_of(store).wakeup.page.arm(topic._state.log_id(0))
         monkeypatch.setitem(sys.modules, "socket", None)
-        monkeypatch.setitem(sys.modules, "kafkalite.storage.maintenance", None)
+        monkeypatch.setitem(sys.modules, "kafkalite.storage.cleaner.cleaner", None)
         assert [topic.append(bytes(400_000)).offset for _ in range(2)] == [0, 1]

@@ -13,13 +13,13 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, Blob, Struct, Text, Type, fields_of
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.apis.join_group import JoinGroupResponse
-from kafkalite.formats.schemas.apis.list_groups import ListedGroup
-from kafkalite.formats.schemas.fields import MISSING, NO_UUID, Array, Blob, Struct, Text, Type, fields_of
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis import APIS
+from kafkalite.protocol.apis.join_group import JoinGroupResponse
+from kafkalite.protocol.apis.list_groups import ListedGroup
 from tests.kit.wire_client import WireClient
 
 BY_NAME: Final = {api.request.__name__.removesuffix("Request"): api for api in APIS.values()}

@@ -1,4 +1,4 @@
-/* Preloaded by `.ci/macos-like`: the calls of macOS that `kafkalite/system/darwin.py` uses, on top of Linux.
+/* Preloaded by `.ci/macos-like`: the calls of macOS that `kafkalite/system/platforms/darwin.py` uses, on top of Linux.
  *
  * Numbers, layouts and refusals follow the headers and manual pages of XNU 11417. Linux's /proc and /sys are hidden
  * from the program, and mounted under HIDDEN, which the compiler defines.

@@ -8,7 +8,7 @@ from typing import Any, assert_type
 
 import kafkalite
 from kafkalite import Delivery, Record, RecordBatch, RecordMetadata, ShareRecord, TopicPartition, aio
-from kafkalite.storage.maintenance.check import Report
+from kafkalite.storage.repair.check import Report
 
 
 @dataclass

@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
-from kafkalite.storage.quotas import CONSUMER, quotas_of
+from kafkalite.storage.access.quotas import CONSUMER, quotas_of
 from tests.kit import apache_kafka
 
 LOGIN = """security.protocol=SASL_PLAINTEXT

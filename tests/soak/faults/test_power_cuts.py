@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 from tests.kit import LONG_SECONDS
 from tests.system.faults.outage import Judge, Scribe, cuts, record
 from tests.system.faults.test_power_cuts import DURABILITIES, LAYOUTS, SMALL_SEGMENT, STORIES, cut_again, told, workshop

@@ -17,7 +17,7 @@ from pathlib import Path
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import ask_host, summarize
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 
 NAMES = "abc"
 PEERS = "a=127.0.0.11,b=127.0.0.12,c=127.0.0.13"

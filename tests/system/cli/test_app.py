@@ -10,4 +10,4 @@ def test_verb_is_imported_when_it_is_used() -> None:
         "print(sorted(name for name in sys.modules if name.startswith('kafkalite.cli.')), file=sys.stderr)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
-    assert done.stderr == "['kafkalite.cli.app', 'kafkalite.cli.command', 'kafkalite.cli.completion']\n"
+    assert done.stderr == "['kafkalite.cli.app', 'kafkalite.cli.command', 'kafkalite.cli.commands.completion']\n"

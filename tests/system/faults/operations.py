@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import KafkaliteError, OffsetConflictError
-from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.storage.journal.segment import BYTE_MASK
 from tests.default.storage.kit import batch
 from tests.system.faults.world import TOPIC, World
 

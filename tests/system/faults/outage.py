@@ -22,10 +22,11 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreNotFoundError
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.storage import checkpoint, superblock
-from kafkalite.storage.place import resolve
-from kafkalite.storage.schedule import cleaner_of
-from kafkalite.storage.superblock import State as StoreState
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.index import checkpoint
+from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.superblock import State as StoreState
 from tests.default.storage.kit import abandon, abandon_at
 from tests.kit.ledger import LEDGER
 from tests.kit.power import (

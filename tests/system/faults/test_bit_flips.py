@@ -23,9 +23,9 @@ import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage import frame, segment, superblock
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal import frame, segment, superblock
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import Frame, abandon, copy, extents_of, frames_of, journal_of, reboot, state_of, where
 from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER

@@ -15,11 +15,12 @@ from kafkalite.backend import Commit
 from kafkalite.common.operation import Operation
 from kafkalite.errors import KafkaliteError
 from kafkalite.local.writer import LocalWriter
-from kafkalite.storage import flush, frame
+from kafkalite.storage import flush
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.frame import Frame
-from kafkalite.storage.journal import Journal
+from kafkalite.storage.journal import frame
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage

@@ -4,7 +4,7 @@ import random
 from pathlib import Path
 
 import kafkalite
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import abandon
 from tests.kit.ledger import LEDGER
 from tests.kit.manual_clock import ManualClock

@@ -11,8 +11,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.segment import BYTE_MASK
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.segment import BYTE_MASK
 from tests.default.storage.kit import extents_of
 from tests.kit import damage, small_store
 from tests.kit.apart import forked

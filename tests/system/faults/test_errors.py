@@ -15,7 +15,7 @@ import pytest
 
 from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 from tests.default.storage.kit import where
 from tests.kit.faults import (
     Dirt,

@@ -28,8 +28,10 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats import serde
 from kafkalite.formats.records import batch, compression, control, conversion, envelope, native, partitioner
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage import catalog, frame, index, segment, superblock
-from kafkalite.storage.place import resolve
+from kafkalite.storage import catalog
+from kafkalite.storage.index import index
+from kafkalite.storage.journal import frame, segment, superblock
+from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
 from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER

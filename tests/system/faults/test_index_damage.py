@@ -13,7 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite.storage import opening
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
 from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER

@@ -18,7 +18,7 @@ import pytest
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage import frame, superblock
+from kafkalite.storage.journal import frame, superblock
 from tests.default.storage.kit import extents_of, frames_of, state_of
 from tests.kit import damage, small_store
 from tests.kit.apart import Apart

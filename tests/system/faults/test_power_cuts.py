@@ -17,11 +17,12 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import CorruptRecordError
-from kafkalite.storage import frame, recovery, segment, superblock
+from kafkalite.storage import recovery
+from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.journal import Journal
-from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.storage.journal import frame, segment, superblock
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import background, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.lifecycle import closed_at_exit
@@ -541,7 +542,7 @@ def test_canary_a_new_era_that_is_not_flushed_before_the_old_is_cut(
 @pytest.mark.full
 def test_canary_a_recovery_that_takes_half_a_commit(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The COMMIT mark does not count for it: torn commits have to be called that."""
-    monkeypatch.setattr("kafkalite.storage.frame.Frame.is_commit", property(lambda self: True))
+    monkeypatch.setattr("kafkalite.storage.journal.frame.Frame.is_commit", property(lambda self: True))
     _, torn, wrong = judged(told("commit", "s", "none", workshop), workshop, torn_fates=8)
     assert torn > 0
     assert wrong >= 0

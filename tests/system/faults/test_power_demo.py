@@ -19,7 +19,7 @@ from examples.flights.flights import Flight, read_flights, sha256, weave
 from examples.flights.ingest import ingest
 from examples.flights.tour import STORE_NAME, TOPIC, Options
 from kafkalite.formats.records.envelope import parse
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import abandon, abandon_at, frames_of
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Disk, Machine, scratch, torn

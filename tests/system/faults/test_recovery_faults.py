@@ -13,7 +13,7 @@ import pytest
 
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import batch, where
 from tests.kit.faults import (
     INDEX_COMMIT,

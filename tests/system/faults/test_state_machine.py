@@ -30,7 +30,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.formats.records.partitioner import murmur2
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import abandon, copied
 from tests.default.storage.test_model import NAMES, Model, Row, StoreMachine, rows, stamps
 from tests.kit.ledger import LEDGER

@@ -20,8 +20,9 @@ import pytest
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.errors import CorruptRecordError, NotAStoreError
-from kafkalite.storage import opening, superblock
-from kafkalite.storage.place import resolve
+from kafkalite.storage import opening
+from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import extents_of, reboot, state_of
 from tests.kit import damage, small_store

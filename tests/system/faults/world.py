@@ -23,7 +23,7 @@ import pytest
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, Producer, RecordMetadata, Store
 from kafkalite.api.store import engine_of
-from kafkalite.storage.segment import NUMBER_SHIFT
+from kafkalite.storage.journal.segment import NUMBER_SHIFT
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, abandon_at
 from tests.kit.ledger import LEDGER

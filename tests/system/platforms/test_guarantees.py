@@ -33,7 +33,7 @@ input()
 """
 MORE_SEGMENTS_THAN_DESCRIPTORS = """
 import resource, sys, kafkalite
-from kafkalite.storage import segment
+from kafkalite.storage.journal import segment
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 with kafkalite.connect(sys.argv[1], durability="none", segment_bytes=1 << 20) as store:
     topic = store.topic("t", compression_type="none")

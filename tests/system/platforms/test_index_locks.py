@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.storage.environment import NAME_FIELDS, TRANSACTION_FIELD
-from kafkalite.storage.place import resolve
+from kafkalite.storage.index.environment import NAME_FIELDS, TRANSACTION_FIELD
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.kit import procs
 

@@ -16,7 +16,7 @@ import pytest
 
 import kafkalite
 from examples.flights.flights import PACKAGED_COUNT, Flights, read_flights, sha256, weave
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from tests.kit.forks import Board, Forked, until
 from tests.system.processes.conftest import Fork
 

@@ -18,8 +18,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ForkedError, KafkaliteError, StoreBusyError
-from kafkalite.storage import superblock
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.forks import Board, Forked, until

@@ -21,11 +21,11 @@ from typing import Any, Final, NamedTuple
 import pytest
 
 import kafkalite
+from kafkalite.formats.codec.group_records import ConsumerGroupCurrentMemberAssignment
+from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import HEADER_SIZE, parse
-from kafkalite.formats.schemas.group_records import ConsumerGroupCurrentMemberAssignment
-from kafkalite.formats.schemas.internal_records import OffsetCommit, decode
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.system import clock
 from tests.default.storage.kit import frames_of
 from tests.kit.forks import Board, Forked, results, until

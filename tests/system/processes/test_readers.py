@@ -11,8 +11,8 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.errors import StoreBusyError
-from kafkalite.storage import index
-from kafkalite.storage.place import resolve
+from kafkalite.storage.index import index
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import wakeup
 from tests.conftest import OpenStore
 from tests.default.storage.kit import batch

@@ -20,7 +20,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import InvalidRecordStateError
 from kafkalite.local.share_groups.state_machine import SharePartition
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock, disk
 from tests.kit.forks import Board, Forked, die_at, until
 from tests.kit.procs import AckFile

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.storage.place import resolve
-from kafkalite.storage.schedule import CleanerScheduler
+from kafkalite.storage.cleaner.scheduler import CleanerScheduler
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background, disk
 from tests.kit.forks import Forked, die_at
 from tests.kit.procs import AckFile

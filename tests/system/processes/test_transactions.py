@@ -21,7 +21,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ForkedError
 from kafkalite.local.groups import heartbeat
-from kafkalite.storage.maintenance.cleaner import Cleaner
+from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.system import disk
 from tests.default.storage.kit import values
 from tests.kit.forks import die_at, until

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from kafkalite.backend import Topics
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis.commit import COMMIT
-from kafkalite.remote import extensions
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.remote.connection import Link
+from kafkalite.remote.native import extensions
 from tests.default.remote.test_extensions import TIMEOUT, conditional, connected, writer_of
 from tests.kit.manual_clock import until
 from tests.system.replication.kit import Hosts, needs_etcd

@@ -20,8 +20,9 @@ from kafkalite.replication.etcd import Etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.record import FLOOR, RECORD
 from kafkalite.replication.recovery import recover
-from kafkalite.storage import opening, segment
-from kafkalite.storage.schedule import cleaner_of
+from kafkalite.storage import opening
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.journal import segment
 from tests.default.replication.test_scrubber import MARKS, file_with, filled, flip
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until

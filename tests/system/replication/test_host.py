@@ -10,54 +10,45 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, NotLeaderError, StoreFullError
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis.alter_client_quotas import (
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlteredEntry,
     EntityData,
     OpData,
 )
-from kafkalite.formats.schemas.apis.create_acls import CREATE_ACLS, AclCreation, CreateAclsRequest
-from kafkalite.formats.schemas.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.formats.schemas.apis.delete_acls import DELETE_ACLS, DeleteAclsFilter, DeleteAclsRequest
-from kafkalite.formats.schemas.apis.describe_configs import (
-    DESCRIBE_CONFIGS,
-    DescribeConfigsRequest,
-    DescribeConfigsResource,
-)
-from kafkalite.formats.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.formats.schemas.apis.describe_quorum import (
-    DESCRIBE_QUORUM,
-    DescribeQuorumRequest,
-    PartitionData,
-    TopicData,
-)
-from kafkalite.formats.schemas.apis.incremental_alter_configs import (
+from kafkalite.protocol.apis.create_acls import CREATE_ACLS, AclCreation, CreateAclsRequest
+from kafkalite.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from kafkalite.protocol.apis.delete_acls import DELETE_ACLS, DeleteAclsFilter, DeleteAclsRequest
+from kafkalite.protocol.apis.describe_configs import DESCRIBE_CONFIGS, DescribeConfigsRequest, DescribeConfigsResource
+from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.protocol.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData, TopicData
+from kafkalite.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.formats.schemas.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
-from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.formats.schemas.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.formats.schemas.apis.offset_commit import (
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
+from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.protocol.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.formats.schemas.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
-from kafkalite.formats.schemas.error_codes import ErrorCode
+from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.replication import leader
 from kafkalite.replication import node as node_module
 from kafkalite.replication.host import Host, ask
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.configs import BROKER
-from kafkalite.storage.follower import Follower
+from kafkalite.storage.replica.follower import Follower
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until

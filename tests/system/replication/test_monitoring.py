@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
 from kafkalite.metrics import StoreCollector
-from kafkalite.server.monitoring_port import MonitoringPort
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.server.http.monitoring_port import MonitoringPort
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape

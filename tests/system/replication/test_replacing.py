@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.replication.etcd import Etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.replacing import replace_host

@@ -18,11 +18,11 @@ import kafkalite
 from kafkalite import metrics
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
+from kafkalite.formats.codec.fields import Array, Blob, Chunks, Fixed, Struct, Table, Text, fields_of
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.envelope import MAGIC_V2, seal
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.fields import Array, Blob, Chunks, Fixed, Struct, Table, Text, fields_of
 from kafkalite.mirror import Mirror
+from kafkalite.protocol.apis import APIS
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.server import Server, serve
 from kafkalite.system import clock

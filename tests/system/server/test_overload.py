@@ -18,20 +18,20 @@ import msgpack
 import pytest
 
 import kafkalite
+from kafkalite.formats.codec.fields import NO_UUID, Array, Struct, fields_of
 from kafkalite.formats.records import kafka_v2
-from kafkalite.formats.schemas.api import Api
-from kafkalite.formats.schemas.apis import APIS
-from kafkalite.formats.schemas.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest
-from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.formats.schemas.fields import NO_UUID, Array, Struct, fields_of
+from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis import APIS
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.topics import MAX_PARTITIONS_PER_REQUEST
+from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST
 from tests.default.server.kit import fetch, produce, sent
-from tests.default.server.test_authentication import log_in
+from tests.default.server.security.test_authentication import log_in
+from tests.default.server.security.test_permissions import LAST_FOR_CLIENTS, request_of
 from tests.default.server.test_connection import is_closed
 from tests.default.server.test_limits import compressed, with_headers
-from tests.default.server.test_rights import LAST_FOR_CLIENTS, request_of
 from tests.kit import procs
 from tests.kit.wire_client import WireClient
 

@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError, StoreSettingsError
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk, locks
 from tests.default.storage.kit import append, values
 from tests.kit.mounts import in_mount_namespace, mount, mount_tmpfs

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.storage.place import resolve
-from kafkalite.storage.superblock import State
+from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.superblock import State
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, state_of, values
 from tests.default.storage.test_opening import NAMES, content, filled, holds, rebuilds
@@ -66,7 +66,7 @@ def test_a_store_open_with_another_index_schema_is_refused(path: Path) -> None:
     """Each process would misread the rows that the other writes."""
     code = """
 import sys, kafkalite
-from kafkalite.storage import index
+from kafkalite.storage.index import index
 index.SCHEMA += 1
 try:
     kafkalite.connect(sys.argv[1])

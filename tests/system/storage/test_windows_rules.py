@@ -8,16 +8,16 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError
-from kafkalite.storage.place import resolve
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
+from tests.default.storage.cleaner.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
 from tests.default.storage.kit import abandon, reboot, values
-from tests.default.storage.maintenance import test_vacuum
-from tests.default.storage.maintenance.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
-from tests.default.storage.maintenance.test_repair import assert_sound, shop
+from tests.default.storage.repair import test_vacuum
+from tests.default.storage.repair.test_repair import assert_sound, shop
 from tests.kit.manual_clock import until
 from tests.kit.procs import python
 from tests.kit.windows_rules import windows_rules
-from tests.system.storage.maintenance.test_repair import damaged_shop
+from tests.system.storage.repair.test_repair import damaged_shop
 
 pytestmark = pytest.mark.needs("proc")
 

@@ -27,10 +27,10 @@ from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.mirror import Mirror
-from kafkalite.server.partition_log import Appended, FetchedPartition, PartitionLogs, Produced, Wanted
-from kafkalite.server.share_member import ServedMember
-from kafkalite.server.transactions import ProducerOf
-from kafkalite.storage.maintenance.vacuum import vacuum
+from kafkalite.server.groups.share_member import ServedMember
+from kafkalite.server.logs.partition_log import Appended, FetchedPartition, PartitionLogs, Produced, Wanted
+from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.storage.repair.vacuum import vacuum
 from tests.kit.wire_client import one_record_batch
 
 STEPS: Final = 220

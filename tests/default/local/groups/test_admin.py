@@ -17,11 +17,11 @@ from kafkalite.errors import (
     UnknownPartitionError,
     UnknownTopicError,
 )
+from kafkalite.formats.codec.group_records import ShareGroupMemberMetadata
 from kafkalite.formats.records import control
-from kafkalite.formats.schemas.group_records import ShareGroupMemberMetadata
 from kafkalite.local.groups.admin import describe_group
 from kafkalite.local.share_groups.admin import topic_ids
-from kafkalite.storage.index import MEMBERS
+from kafkalite.storage.index.index import MEMBERS
 
 ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)
 

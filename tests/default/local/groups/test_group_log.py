@@ -11,8 +11,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.local.groups.group_log import Loaded, TopicLookup, committed, groups, load, members_of
 from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
-from kafkalite.storage import internal
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage import internal_logs
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import filled
@@ -46,7 +46,7 @@ def stepped(store: Store, *events: Any, group_id: str = "g") -> list[bytes]:
             found.group.step(event, NOW_MS)
         records = found.changes()
         keys[:] = [key for key, _ in records]
-        return [Append(OFFSETS_LOG, internal.batch_of(records))] if records else []
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
     engine_of(store).decide(decide, waits=False)
     return keys

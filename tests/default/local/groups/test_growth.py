@@ -13,10 +13,10 @@ import pytest
 
 from kafkalite import Record, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.formats.codec.group_records import ConsumerGroupPartitionMetadata
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.schemas.group_records import ConsumerGroupPartitionMetadata
-from kafkalite.storage import internal
-from kafkalite.storage.internal import OFFSETS_LOG
+from kafkalite.storage import internal_logs
+from kafkalite.storage.internal_logs import OFFSETS_LOG
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Group, Store, filled, next_offset
 from tests.kit.manual_clock import until
@@ -154,7 +154,7 @@ def test_a_deleted_group_remembers_nothing(store: Store) -> None:
     store.admin.delete_group("g")
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         key = ConsumerGroupPartitionMetadata.key_of(group_id="g")
-        assert internal.state(transaction, OFFSETS_LOG, key) is None
+        assert internal_logs.state(transaction, OFFSETS_LOG, key) is None
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
         assert group.position() == {FIRST: 2, SECOND: 1}
 

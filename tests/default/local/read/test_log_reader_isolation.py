@@ -18,8 +18,8 @@ from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog_changes
+from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.maintenance.log_start import remove_before
 from kafkalite.system import clock
 from tests.default.storage.kit import LOG, append
 

@@ -13,10 +13,10 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
-from kafkalite.storage import checkpoint
-from kafkalite.storage.key_index import ROW, row_key
-from kafkalite.storage.maintenance.compaction import compact
-from kafkalite.storage.schedule import cleaner_of
+from kafkalite.storage.cleaner.compaction import compact
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.index import checkpoint
+from kafkalite.storage.index.key_index import ROW, row_key
 from tests.default.storage.kit import abandon, reboot
 
 OpenStore = Callable[..., Store]

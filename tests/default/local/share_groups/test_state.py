@@ -8,8 +8,8 @@ from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, CorruptRecordError, InvalidRecordStateError, StoreVersionError
-from kafkalite.storage import index
-from kafkalite.storage.place import resolve
+from kafkalite.storage.index import index
+from kafkalite.storage.journal.place import resolve
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, spans
 from tests.kit.manual_clock import ManualClock
@@ -120,15 +120,15 @@ def test_locks_are_no_part_of_what_is_checked_and_damage_to_them_frees(store: St
 def test_consumer_group_with_members_is_refused_and_an_empty_one_changes_its_type(
     store: Store, jobs: Topic[bytes, int]
 ) -> None:
-    from kafkalite.formats.schemas.group_records import ConsumerGroupMemberMetadata, ConsumerGroupMetadata
-    from kafkalite.storage import internal
+    from kafkalite.formats.codec.group_records import ConsumerGroupMemberMetadata, ConsumerGroupMetadata
+    from kafkalite.storage import internal_logs
 
     state = ConsumerGroupMetadata(group_id="g", epoch=1)
     member = ConsumerGroupMemberMetadata(group_id="g", member_id="m")
     engine = engine_of(store)
 
     def put(*records: tuple[bytes, bytes | None]) -> None:
-        engine.append([Append(internal.OFFSETS_LOG, internal.batch_of(records))])
+        engine.append([Append(internal_logs.OFFSETS_LOG, internal_logs.batch_of(records))])
 
     put((state.key(), state.value()), (member.key(), member.value()))
     with pytest.raises(ConfigError, match="'g' is a consumer group"):
@@ -136,14 +136,14 @@ def test_consumer_group_with_members_is_refused_and_an_empty_one_changes_its_typ
     put((member.key(), None))
     assert len(drained(store, jobs)) == 10
     with engine.reading, engine.snapshot() as transaction:
-        assert internal.state(transaction, internal.OFFSETS_LOG, state.key()) is None
+        assert internal_logs.state(transaction, internal_logs.OFFSETS_LOG, state.key()) is None
 
 
 def test_state_of_a_newer_version_and_damaged_state_are_said_and_not_written_over(
     store: Store, jobs: Topic[bytes, int]
 ) -> None:
-    from kafkalite.formats.schemas.internal_records import ShareSnapshot, StateBatch
-    from kafkalite.storage import internal
+    from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch
+    from kafkalite.storage import internal_logs
 
     good = ShareSnapshot(
         group_id="g",
@@ -157,12 +157,12 @@ def test_state_of_a_newer_version_and_damaged_state_are_said_and_not_written_ove
     )
     key, engine = good.key(), engine_of(store)
     for value, error in ((b"\x00\x09" + good.value()[2:], StoreVersionError), (good.value(), CorruptRecordError)):
-        engine.append([Append(internal.SHARE_LOG, internal.batch_of([(key, value)]))])
+        engine.append([Append(internal_logs.SHARE_LOG, internal_logs.batch_of([(key, value)]))])
         with pytest.raises(error, match="share group"):
             drained(store, jobs)
         with engine.reading, engine.snapshot() as transaction:
-            assert internal.state(transaction, internal.SHARE_LOG, key) == value
-    engine.append([Append(internal.SHARE_LOG, internal.batch_of([(key, None)]))])
+            assert internal_logs.state(transaction, internal_logs.SHARE_LOG, key) == value
+    engine.append([Append(internal_logs.SHARE_LOG, internal_logs.batch_of([(key, None)]))])
 
 
 def test_an_idle_consumer_group_keeps_its_id_and_its_offsets(store: Store, jobs: Topic[bytes, int]) -> None:

@@ -5,57 +5,46 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis.alter_configs import ALTER_CONFIGS, AlterConfigsRequest
-from kafkalite.formats.schemas.apis.alter_configs import AlterableConfig as Config
-from kafkalite.formats.schemas.apis.alter_configs import AlterConfigsResource as Resource
-from kafkalite.formats.schemas.apis.create_partitions import (
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.protocol.apis.alter_configs import ALTER_CONFIGS, AlterConfigsRequest
+from kafkalite.protocol.apis.alter_configs import AlterableConfig as Config
+from kafkalite.protocol.apis.alter_configs import AlterConfigsResource as Resource
+from kafkalite.protocol.apis.create_partitions import (
     CREATE_PARTITIONS,
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from kafkalite.formats.schemas.apis.create_topics import (
+from kafkalite.protocol.apis.create_topics import (
     CREATE_TOPICS,
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from kafkalite.formats.schemas.apis.delete_records import (
+from kafkalite.protocol.apis.delete_records import (
     DELETE_RECORDS,
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from kafkalite.formats.schemas.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
-from kafkalite.formats.schemas.apis.describe_cluster import DESCRIBE_CLUSTER, DescribeClusterRequest
-from kafkalite.formats.schemas.apis.describe_configs import (
-    DESCRIBE_CONFIGS,
-    DescribeConfigsRequest,
-    DescribeConfigsResource,
-)
-from kafkalite.formats.schemas.apis.describe_log_dirs import (
-    DESCRIBE_LOG_DIRS,
-    DescribableLogDirTopic,
-    DescribeLogDirsRequest,
-)
-from kafkalite.formats.schemas.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
-from kafkalite.formats.schemas.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData
-from kafkalite.formats.schemas.apis.describe_quorum import TopicData as QuorumTopicData
-from kafkalite.formats.schemas.apis.describe_topic_partitions import (
-    DESCRIBE_TOPIC_PARTITIONS,
-    DescribeTopicPartitionsRequest,
-)
-from kafkalite.formats.schemas.apis.describe_topic_partitions import TopicRequest as Named
-from kafkalite.formats.schemas.apis.elect_leaders import ELECT_LEADERS, ElectLeadersRequest, TopicPartitions
-from kafkalite.formats.schemas.apis.incremental_alter_configs import (
+from kafkalite.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.protocol.apis.describe_cluster import DESCRIBE_CLUSTER, DescribeClusterRequest
+from kafkalite.protocol.apis.describe_configs import DESCRIBE_CONFIGS, DescribeConfigsRequest, DescribeConfigsResource
+from kafkalite.protocol.apis.describe_log_dirs import DESCRIBE_LOG_DIRS, DescribableLogDirTopic, DescribeLogDirsRequest
+from kafkalite.protocol.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
+from kafkalite.protocol.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData
+from kafkalite.protocol.apis.describe_quorum import TopicData as QuorumTopicData
+from kafkalite.protocol.apis.describe_topic_partitions import DESCRIBE_TOPIC_PARTITIONS, DescribeTopicPartitionsRequest
+from kafkalite.protocol.apis.describe_topic_partitions import TopicRequest as Named
+from kafkalite.protocol.apis.elect_leaders import ELECT_LEADERS, ElectLeadersRequest, TopicPartitions
+from kafkalite.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.formats.schemas.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
-from kafkalite.formats.schemas.fields import NO_UUID
+from kafkalite.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
 from kafkalite.server.apis.describe_quorum import METADATA
 from kafkalite.server.server import Server
 from tests.default.server.kit import produce, sent

@@ -9,9 +9,11 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
+from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.compression import NONE, ZSTD
-from kafkalite.formats.schemas.apis.commit import (
+from kafkalite.local.transactions.transaction_log import transactional_ids
+from kafkalite.protocol.apis.commit import (
     COMMIT,
     CommitBatch,
     CommitData,
@@ -21,14 +23,9 @@ from kafkalite.formats.schemas.apis.commit import (
     Status,
     TransactionalClaim,
 )
-from kafkalite.formats.schemas.apis.consumer_group_heartbeat import (
-    CONSUMER_GROUP_HEARTBEAT,
-    ConsumerGroupHeartbeatRequest,
-)
-from kafkalite.formats.schemas.fields import NO_UUID
-from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.server.commits import PendingCommit
-from kafkalite.storage.quotas import CLIENT_ID, PRODUCER, alter_quotas
+from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
+from kafkalite.server.logs.commits import PendingCommit
+from kafkalite.storage.access.quotas import CLIENT_ID, PRODUCER, alter_quotas
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.wire_client import WireClient
 

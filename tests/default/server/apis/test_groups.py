@@ -6,34 +6,34 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
-from kafkalite.formats.schemas.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.formats.schemas.apis.heartbeat import HEARTBEAT, HeartbeatRequest
-from kafkalite.formats.schemas.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
-from kafkalite.formats.schemas.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
-from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.formats.schemas.apis.offset_commit import (
+from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.local.groups import admin
+from kafkalite.mirror.group_offsets import GroupOffsets
+from kafkalite.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
+from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
+from kafkalite.protocol.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
+from kafkalite.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
+from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.formats.schemas.apis.offset_delete import (
+from kafkalite.protocol.apis.offset_delete import (
     OFFSET_DELETE,
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from kafkalite.formats.schemas.apis.offset_fetch import (
+from kafkalite.protocol.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.formats.schemas.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
-from kafkalite.formats.schemas.consumer_protocol import ConsumerProtocolAssignment
-from kafkalite.local.groups import admin
-from kafkalite.mirror.group_offsets import GroupOffsets
+from kafkalite.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
 from kafkalite.server.server import Server
 from tests.kit.wire_client import WireClient
 

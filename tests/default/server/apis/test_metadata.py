@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.formats.schemas.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.formats.schemas.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.server.server import Server, serve
 from tests.kit.wire_client import WireClient
 

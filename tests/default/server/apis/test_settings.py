@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, InvalidTimestampError, TopicSettingsError
 from kafkalite.formats.records import compression, envelope
-from kafkalite.server.partition_log import FetchedPartition, PartitionLogs, Wanted
+from kafkalite.server.logs.partition_log import FetchedPartition, PartitionLogs, Wanted
 from kafkalite.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.settings_script import BROKER, DELETE, GROUP, HOUR, PARTS, RECORDED, SET, TOPIC, Script

@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl, Store
 from kafkalite.errors import FencedMemberError, InvalidRecordStateError, InvalidRequestError, StorePermissionError
-from kafkalite.formats.schemas.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
+from kafkalite.protocol.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
 from kafkalite.server.apis import share
 from kafkalite.system.clock import Deadline
 from tests.conftest import OpenStore

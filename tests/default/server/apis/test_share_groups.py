@@ -16,29 +16,26 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import GroupNotEmptyError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
-from kafkalite.formats.schemas.apis import alter_share_group_offsets, delete_share_group_offsets
-from kafkalite.formats.schemas.apis.alter_share_group_offsets import (
-    ALTER_SHARE_GROUP_OFFSETS,
-    AlterShareGroupOffsetsRequest,
-)
-from kafkalite.formats.schemas.apis.delete_share_group_offsets import (
+from kafkalite.protocol.apis import alter_share_group_offsets, delete_share_group_offsets
+from kafkalite.protocol.apis.alter_share_group_offsets import ALTER_SHARE_GROUP_OFFSETS, AlterShareGroupOffsetsRequest
+from kafkalite.protocol.apis.delete_share_group_offsets import (
     DELETE_SHARE_GROUP_OFFSETS,
     DeleteShareGroupOffsetsRequest,
 )
-from kafkalite.formats.schemas.apis.describe_share_group_offsets import (
+from kafkalite.protocol.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     RequestGroup,
     RequestTopic,
 )
-from kafkalite.formats.schemas.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.formats.schemas.apis.share_acknowledge import (
+from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.protocol.apis.share_acknowledge import (
     SHARE_ACKNOWLEDGE,
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from kafkalite.formats.schemas.apis.share_fetch import (
+from kafkalite.protocol.apis.share_fetch import (
     SHARE_FETCH,
     AcknowledgementBatch,
     FetchPartition,
@@ -46,14 +43,14 @@ from kafkalite.formats.schemas.apis.share_fetch import (
     ForgottenTopic,
     ShareFetchRequest,
 )
-from kafkalite.formats.schemas.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.formats.schemas.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.formats.schemas.error_codes import ErrorCode
-from kafkalite.server import share_groups
-from kafkalite.server.leader_epoch import NOT_LEADING
+from kafkalite.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.server.groups import share_groups
+from kafkalite.server.logs.leader_epoch import NOT_LEADING
 from kafkalite.server.server import Server, serve
 from kafkalite.system import clock
-from tests.default.server.test_transactions import Producer
+from tests.default.server.logs.test_transactions import Producer
 from tests.kit.settings_script import GROUP, Script
 from tests.kit.wire_client import WireClient, one_record_batch
 

@@ -6,13 +6,13 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.formats.schemas.apis.alter_user_scram_credentials import (
+from kafkalite.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
-from kafkalite.storage import users
+from kafkalite.storage.access import users
 from tests.kit.wire_client import WireClient
 
 admin = pytest.importorskip("confluent_kafka.admin")

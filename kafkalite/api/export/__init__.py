@@ -1,0 +1,1 @@
+"""Topics as Arrow tables, and the results of queries as files."""

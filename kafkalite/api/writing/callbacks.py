@@ -1,0 +1,45 @@
+"""The callbacks of one producer's deliveries. They run in a dedicated thread, so a slow one delays no commit."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from kafkalite.api.writing.delivery import PendingBatch
+from kafkalite.errors import KafkaTimeoutError
+from kafkalite.system.background import BackgroundThread
+from kafkalite.system.clock import Deadline
+
+
+class Callbacks:
+    """Runs callbacks in order, and tracks those that have not returned."""
+
+    def __init__(self) -> None:
+        self._thread: BackgroundThread | None = None
+        self._unfinished: set[object] = set()
+
+    def submit(self, call: Callable[[], object]) -> None:
+        """Schedule a callback."""
+        if self._thread is None:
+            self._thread = BackgroundThread("kafkalite-callbacks")
+        token = object()
+        self._unfinished.add(token)
+        self._thread.after(0, partial(self._run, call, token))
+
+    def _run(self, call: Callable[[], object], token: object) -> None:
+        try:
+            call()
+        finally:
+            self._unfinished.discard(token)
+
+    def wait(self, deadline: Deadline, settling: Iterable[PendingBatch]) -> None:
+        """Wait until the callbacks submitted so far have returned.
+
+        Args:
+            deadline: When to stop waiting.
+            settling: Batches that have an outcome, but may not have submitted their callbacks yet.
+
+        Raises:
+            KafkaTimeoutError: A callback has not returned.
+        """
+        timed_out = self._thread is not None and not self._thread.finish(deadline.timeout())
+        if (timed_out and self._unfinished) or any(batch.has_callbacks for batch in settling):
+            raise KafkaTimeoutError("a delivery's callback is still running: allow more time")

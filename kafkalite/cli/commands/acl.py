@@ -1,0 +1,214 @@
+"""`kafkalite acl`: manage what each user may do on the store's server."""
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
+from typing import Any, Final, Literal, TypeVar
+
+import rich_click as click
+
+from kafkalite import Acl, Store
+from kafkalite.api.store import engine_of, remote_access_of
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
+from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.errors import UnsupportedError
+from kafkalite.storage.access.acls import is_restricted
+
+ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]
+PatternType = Literal["LITERAL", "PREFIXED"]
+Resource = tuple[ResourceType, str, PatternType]
+
+EVERYTHING: Final[Sequence[tuple[ResourceType, str]]] = (
+    ("TOPIC", "*"),
+    ("GROUP", "*"),
+    ("TRANSACTIONAL_ID", "*"),
+    ("CLUSTER", CLUSTER),
+)
+NOTHING: Final = "users may do nothing; `kafkalite acl clear` lets them do everything"
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+@click.group(cls=LazyGroup, epilog=examples("kafkalite acl add shop.klite bob --topic orders --group billing -o read"))
+def acl() -> None:
+    """Add, list and delete access control lists: what each user may do on the store's server (`kafkalite serve`).
+
+    Initially every user may do everything. Once there is an ACL, a user may do only what ACLs allow. Applications that
+    open the store directly are not restricted.
+    """
+
+
+def resource_options(command: F) -> F:
+    """Add the options that select ACLs."""
+    for option in (
+        click.option("--deny", is_flag=True, help="DENY rules, which take precedence over ALLOW rules."),
+        click.option("--host", metavar="IP", help="Only for clients at this address."),
+        click.option("--everything", is_flag=True, help="All topics, groups and transactional ids, and the server."),
+        click.option("--cluster", is_flag=True, help="The server: users, ACLs, quotas, new topics."),
+        click.option("--transactional-id", "transactional_ids", metavar="ID", multiple=True, help="Like --topic."),
+        click.option("-g", "--group", "groups", metavar="GROUP", multiple=True, help="Like --topic."),
+        click.option(
+            "-t", "--topic", "topics", metavar="TOPIC", multiple=True,
+            help="A topic's name; * for all, and orders-* for a prefix. May be repeated.",
+        ),
+        click.option(
+            "-o", "--operation", "operations", metavar="NAME", multiple=True,
+            help="The operation: read, write, create, delete, alter, describe, describe-configs, alter-configs, "
+            "idempotent-write. May be repeated.",
+        ),
+    ):  # fmt: skip
+        command = option(command)
+    return command
+
+
+@acl.command(
+    epilog=examples(
+        "kafkalite acl add shop.klite alice --everything",
+        "kafkalite acl add shop.klite bob --topic orders --group billing -o read",
+        "kafkalite acl add shop.klite '*' --topic 'public-*' -o read",
+    )
+)
+@store_or_url_argument
+@click.argument("user")
+@resource_options
+def add(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
+    """Allow or deny operations. USER is a name, or * for everyone. The default for -o is all operations."""
+    resources = _resources(**chosen)
+    if not resources:
+        raise click.UsageError("specify a resource: --topic, --group, --transactional-id, --cluster, or --everything")
+    permission: Literal["ALLOW", "DENY"] = "DENY" if deny else "ALLOW"
+    wanted = [
+        Acl(f"User:{user}", operation, *resource, host or "*", permission)
+        for resource in resources
+        for operation in _operations(operations, resource[0], is_chosen=not chosen["everything"])
+    ]
+    with open_store(store, write=True) as opened:
+        is_first, users = _is_restricted(opened) is False, opened.admin.users()
+        known = {one.principal for one in (*opened.admin.acls(), *wanted)}
+        opened.admin.add_acls(*wanted)  # last, because it may revoke this user's own access
+        others = [name for name in users if f"User:{name}" not in known]
+    output.note(f"{output.plural(len(wanted), 'ACL')} added")
+    if user not in (*users, "*", "ANONYMOUS"):
+        output.note(f"there is no user {user} yet: `kafkalite user add` adds one")
+    if is_first:
+        without = f"; no ACL names {', '.join(others)}" if others and "User:*" not in known else ""
+        output.note(f"from now on, users may do only what ACLs allow{without}")
+
+
+@acl.command("list", epilog=examples("kafkalite acl list shop.klite", "kafkalite acl list shop.klite --json"))
+@store_or_url_argument
+@json_option
+def list_(store: str, *, as_json: bool) -> None:
+    """List what users may do."""
+    with open_store(store) as opened:
+        acls, is_limited = opened.admin.acls(), _is_restricted(opened)
+    if as_json:
+        for one in acls:
+            output.print_json(one._asdict())
+    elif acls or not output.is_terminal():
+        rows = [
+            (
+                one.principal.removeprefix("User:"),
+                one.permission.lower(),
+                one.operation.lower().replace("_", "-"),
+                one.resource_type.lower().replace("_", "-"),
+                one.resource_name + ("*" if one.pattern_type == "PREFIXED" else ""),
+                one.host,
+            )
+            for one in acls
+        ]
+        output.print_table(["USER", "PERMISSION", "OPERATION", "RESOURCE", "NAME", "HOST"], rows)
+    elif is_limited is None:
+        output.note("there are no ACLs")
+    else:
+        output.note(f"there are no ACLs: {NOTHING if is_limited else 'every user may do everything'}")
+
+
+@acl.command(
+    epilog=examples(
+        "kafkalite acl delete shop.klite bob", "kafkalite acl delete shop.klite bob --topic orders -o write"
+    )
+)
+@store_or_url_argument
+@click.argument("user")
+@resource_options
+def delete(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
+    """Delete all ACLs of a user, or those that the options select. DENY rules are deleted only with --deny."""
+    resources, wanted = _resources(**chosen), [_operation(name) for name in operations]
+    with open_store(store, write=True) as opened:
+        named = [
+            one
+            for one in opened.admin.acls()
+            if one.principal == f"User:{user}"
+            and (not resources or (one.resource_type, one.resource_name, one.pattern_type) in resources)
+            and (not wanted or one.operation in wanted)
+            and (host is None or one.host == host)
+        ]
+        found = [one for one in named if (one.permission == "DENY") == deny]
+        left = 0 if deny else len(named) - len(found)
+        bans = f"; DENY rules left: {left} (--deny deletes them)" if left else ""
+        if not found:
+            raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{bans}")
+        is_last = len(found) == len(opened.admin.acls()) and _is_restricted(opened)
+        opened.admin.delete_acls(*found)
+    output.note(f"{output.plural(len(found), 'ACL')} deleted{bans}")
+    if is_last:
+        output.note(f"without any ACL, {NOTHING}")
+
+
+@acl.command(epilog=examples("kafkalite acl clear shop.klite"))
+@store_or_url_argument
+def clear(store: str) -> None:
+    """Delete all ACLs, and let every user do everything again."""
+    with open_store(store, write=True) as opened:
+        opened.admin.clear_acls()
+    output.note("every user may do everything")
+
+
+def _is_restricted(opened: Store) -> bool | None:
+    """Return whether ACLs apply; None on Apache Kafka, where the broker's configuration decides that."""
+    try:
+        access = remote_access_of(opened)
+    except UnsupportedError:
+        return None
+    return is_restricted(engine_of(opened)) if access is None else access.policy().acls is not None
+
+
+def _resources(
+    *, topics: Sequence[str], groups: Sequence[str], transactional_ids: Sequence[str], cluster: bool, everything: bool
+) -> list[Resource]:
+    """Return the selected resources as (type, name, pattern type)."""
+    if everything:
+        return [(kind, name, "LITERAL") for kind, name in EVERYTHING]
+    named: Mapping[ResourceType, Sequence[str]] = {
+        "TOPIC": topics,
+        "GROUP": groups,
+        "TRANSACTIONAL_ID": transactional_ids,
+    }
+    found: list[Resource] = [(kind, *_pattern(name)) for kind, names in named.items() for name in names]
+    return [*found, ("CLUSTER", CLUSTER, "LITERAL")] if cluster else found
+
+
+def _pattern(name: str) -> tuple[str, PatternType]:
+    """Parse a name: `orders-*` is a prefix, and `*` is Kafka's literal wildcard."""
+    return (name[:-1], "PREFIXED") if name.endswith("*") and name != "*" else (name, "LITERAL")
+
+
+def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) -> list[Any]:
+    """Return the operations that apply to a resource type.
+
+    Others raise `UsageError`, unless the resource comes from --everything and they apply to another type.
+    """
+    wanted = [_operation(name) for name in names or ["all"]]
+    known = [one for one in wanted if one in ("ALL", *POSSIBLE[kind])]
+    somewhere = {"ALL", *chain.from_iterable(POSSIBLE.values())}
+    if (is_chosen and known != wanted) or not somewhere.issuperset(wanted):
+        what, choices = (text.lower().replace("_", "-") for text in (kind, ", ".join(POSSIBLE[kind])))
+        unknown = ", ".join(name for name in names if _operation(name) not in known)
+        raise click.UsageError(f"a {what} has no operation {unknown}: use {choices}")
+    return known
+
+
+def _operation(name: str) -> Any:
+    """Return Kafka's name of an operation."""
+    return name.upper().replace("-", "_")

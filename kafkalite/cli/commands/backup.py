@@ -1,0 +1,97 @@
+"""`kafkalite backup`: copy a whole store while it is in use, once or continuously."""
+
+import contextlib
+from time import sleep
+from typing import Any
+
+import rich_click as click
+from click import get_current_context
+from click.core import ParameterSource
+from rich.console import Console
+
+from kafkalite.api.store import engine_of
+from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.backup_options import MakeUploader, last_upload_failed, uploader_for, uploader_options
+from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.output import note, print_facts, print_json, size
+from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.service import ServiceCommand, showing_log
+from kafkalite.system import signals
+
+
+@click.command(
+    cls=ServiceCommand,
+    epilog=examples(
+        "kafkalite backup shop.klite shop-monday.klite",
+        "kafkalite backup shop.klite backups/shop/",
+        "kafkalite backup --check shop.klite shop-monday.klite",
+        "kafkalite backup shop.klite s3://bucket/shop --follow",
+    ),
+)
+@store_argument
+@click.argument("target", type=click.Path())
+@click.option("--check", "is_checked", is_flag=True, help="Then verify all records of the backup.")
+@click.option("-f", "--follow", is_flag=True, help="With a URL: keep uploading new commits until SIGTERM or Ctrl-C.")
+@uploader_options()
+@json_option
+def backup(
+    store: str, target: str, *, is_checked: bool, follow: bool, upload_settings: dict[str, Any], as_json: bool
+) -> None:
+    """Copy a consistent snapshot of STORE to TARGET, which must not exist. Other processes may keep writing.
+
+    A TARGET without a suffix, or with a trailing separator, is a directory; any other is a single file, regardless of
+    the layout of STORE. A backup is a store: open it, or copy it to where you want to restore it. An interrupted backup
+    leaves TARGET-unfinished, never a partial TARGET.
+
+    TARGET may also be an s3://, gs://, az:// or file:// URL, with credentials in the environment. The first upload is a
+    snapshot, and later ones add the commits since. `kafkalite restore` creates a store from it.
+    """
+    if "://" in target and not target.startswith("kafka://"):
+        if is_checked:
+            raise click.UsageError("--check needs a path: to verify the backup at a URL, run `kafkalite restore`")
+        _upload(store, uploader_for(target, upload_settings), follow=follow)
+        if not follow:
+            (print_json if as_json else print_facts)({"uploaded": target})
+        return
+    source_of = get_current_context().get_parameter_source  # a configuration file's settings are for its URL
+    if any(source_of(name) is ParameterSource.COMMANDLINE for name in ("follow", *upload_settings)):
+        raise click.UsageError("--follow and its settings need a URL as TARGET, such as file:///mnt/backups/shop")
+    with open_store(store) as opened, advancing(f"copying {store}", "bytes") as on_progress:
+        made = opened.backup(target, progress=on_progress)
+    records = _checked(target) if is_checked else None
+    if as_json:
+        facts: dict[str, object] = {"path": str(made.path), "segments": made.segments, "bytes": made.bytes}
+        print_json(facts if records is None else facts | {"checked_records": records})
+        return
+    shown: dict[str, object] = {"backup": made.path, "segments": made.segments, "journal": size(made.bytes)}
+    print_facts(shown if records is None else shown | {"check": f"ok, {records:,} records"})
+
+
+def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
+    """Upload once, or until interrupted."""
+    with showing_log(Console(stderr=True)), open_store(store, write=True) as opened:
+        uploader = make_uploader(opened)
+        if engine_of(opened).is_following:
+            uploader.sync()  # raises an error that says how to back up a replicated store
+        if not follow:
+            try:
+                uploader.sync()
+            finally:
+                uploader.release()  # no later upload is expected
+            return
+        signals.terminate_like_ctrl_c()
+        with uploader, contextlib.suppress(KeyboardInterrupt):
+            note(f"{store} is backed up continuously; press Ctrl-C to stop")
+            while uploader.error is None:
+                sleep(signals.WAIT_SECONDS)
+        if not uploader.close():
+            raise last_upload_failed(store)
+
+
+def _checked(target: str) -> int:
+    """Check the backup and return the number of its records; raises `CommandFailedError` if it is damaged."""
+    with open_store(target) as made:
+        report = made.check()
+    if not report.ok:
+        raise CommandFailedError(f"the backup {target} was created, but has the same damage as the store: {report}")
+    return report.records

@@ -1,0 +1,99 @@
+"""`kafkalite check`: verify a whole store, and report damage."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import rich_click as click
+
+import kafkalite
+from kafkalite.cli.app import FAILED, examples
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, store_argument
+from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
+from kafkalite.cli.progress_bar import advancing
+from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.storage.repair.check import Report
+
+LOST_COLUMNS = ("topic", "partition", "log", "first offset", "last offset")
+NUMBERS = LOST_COLUMNS[1:]
+
+
+@click.command(cls=StoreCommand, epilog=examples("kafkalite check shop.klite", "kafkalite check data/ --json"))
+@store_argument
+@json_option
+def check(store: str, *, as_json: bool) -> None:
+    """Read and verify a whole store: every record, every offset, every row of the index.
+
+    Other processes may keep using the store. A store that cannot be opened is read as far as possible, and the output
+    says what `repair` would do. Nothing is changed. Exit status 0: no damage; 1: damage.
+    """
+    with advancing(f"reading {store}", "bytes") as on_progress:
+        report = kafkalite.check(store, progress=on_progress)
+    if as_json:
+        print_json(facts(store, report))
+    else:
+        _print(store, report)
+    if not report.ok:
+        sys.exit(FAILED)
+
+
+def facts(store: str, report: Report) -> dict[str, Any]:
+    """Convert a report to a JSON object."""
+    return {
+        "store": str(Path(store).absolute()),
+        "ok": report.ok,
+        "cannot_open": report.cannot_open or None,
+        "segments": report.segments,
+        "batches": report.frames,
+        "records": report.records,
+        "bytes": report.bytes,
+        "index_rows": report.rows,
+        "topics": report.topics,
+        "logs": report.logs,
+        "problems": report.problems,
+        "lost": [lost_fact(one) for one in report.lost],
+        "notes": report.notes,
+    }
+
+
+def lost_fact(one: Any) -> dict[str, Any]:
+    """Convert a range of lost offsets to a JSON object."""
+    topic = INTERNAL_TOPICS[one.log_id] if one.log_id < len(INTERNAL_TOPICS) else one.topic
+    return {
+        "topic": topic, "partition": one.partition, "log": one.log_id, "first_offset": one.first,
+        "last_offset": one.last,
+    }  # fmt: skip
+
+
+def print_lost(heading: str, lost: Any) -> None:
+    """Print a table of lost offsets under a heading, if there are any."""
+    if lost:
+        print_heading(heading)
+        rows = [tuple(str(value) if value is not None else "-" for value in lost_fact(one).values()) for one in lost]
+        print_table(LOST_COLUMNS, rows, right=NUMBERS)
+
+
+def _print(store: str, report: Report) -> None:
+    print_facts(
+        {
+            "store": store,
+            "result": "ok" if report.ok else f"{len(report.problems)} problems",
+            "segments": report.segments,
+            "batches": report.frames,
+            "records": report.records,
+            "bytes": f"{report.bytes:,} ({size(report.bytes)})",
+            "index rows": report.rows,
+            "topics": report.topics,
+            "logs": report.logs,
+        }
+    )
+    if report.problems:
+        print_heading("Cannot be opened" if report.cannot_open else "Problems")
+        for problem in report.problems:
+            click.echo(problem)
+    print_lost("Lost in an earlier repair", report.lost)
+    for line in report.notes:
+        note(line)
+    if report.cannot_open:
+        note(f"kafkalite repair --dry-run {store}  shows what a repair would keep and lose")

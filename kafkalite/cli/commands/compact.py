@@ -1,0 +1,31 @@
+"""`kafkalite compact`: remove expired and superseded records now, and free disk space."""
+
+import rich_click as click
+
+from kafkalite.cli.app import examples, fail
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.output import note, print_facts, print_json, size
+from kafkalite.cli.progress_bar import advancing
+
+
+@click.command(cls=StoreCommand, epilog=examples("kafkalite compact shop.klite"))
+@store_argument
+@json_option
+def compact(store: str, *, as_json: bool) -> None:
+    """Clean the store now: apply retention and compaction, and free disk space.
+
+    Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
+    Applications that use such topics also do this periodically. Other processes may keep using the store.
+    """
+    with open_store(store, write=True) as opened, advancing(f"compacting {store}", "items") as on_progress:
+        done = opened.compact(progress=on_progress)
+    if as_json:
+        print_json(done._asdict())
+    else:
+        found = {"expired": f"{done.expired:,} records", "superseded": f"{done.superseded:,} records"}
+        print_facts(found | {"freed": size(done.freed_bytes)})
+        for problem in done.problems:
+            note(problem)
+    if done.problems:
+        fail()

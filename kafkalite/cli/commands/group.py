@@ -1,0 +1,269 @@
+"""`kafkalite group`: list, describe, seek, config, delete."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import rich_click as click
+from click.shell_completion import CompletionItem
+
+import kafkalite
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.command import store_of
+from kafkalite.cli.commands.topic import is_interactive
+from kafkalite.cli.options import (
+    complete_topic,
+    get_topic,
+    is_url,
+    json_option,
+    open_store,
+    settings_option,
+    store_or_url_argument,
+)
+from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
+from kafkalite.config import as_text
+
+
+def complete_group(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
+    """Return group ids for shell completion, if there is a readable local store."""
+    store = store_of(ctx)
+    if not store or is_url(store):
+        return []
+    try:
+        with open_store(store) as opened:
+            names = [one.group_id for one in opened.admin.groups()]
+    except (kafkalite.KafkaliteError, CommandFailedError):
+        return []
+    return [CompletionItem(name) for name in names if name.startswith(incomplete)]
+
+
+groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...", shell_complete=complete_group)
+
+
+@click.group(cls=LazyGroup, epilog=examples("kafkalite group list shop.klite"))
+def group() -> None:
+    """List, describe, seek, configure and delete consumer groups and share groups."""
+
+
+@group.command("list", epilog=examples("kafkalite group list shop.klite", "kafkalite group list shop.klite --json"))
+@store_or_url_argument
+@json_option
+def list_(store: str, *, as_json: bool) -> None:
+    """List the groups of a store: type, state, members and lag."""
+    with open_store(store) as opened:
+        found = opened.admin.groups()
+    if as_json:
+        for one in found:
+            facts = {"group": one.group_id, "type": one.type, "state": one.state}
+            output.print_json(facts | {"members": len(one.members), "lag": one.lag})
+    elif found or not output.is_terminal():
+        rows = [(one.group_id, one.type, one.state, len(one.members), one.lag) for one in found]
+        output.print_table(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"], rows, right=["MEMBERS", "LAG"])
+    else:
+        output.note("there are no groups")
+
+
+@group.command(
+    epilog=examples(
+        "kafkalite group describe -s shop.klite billing", "kafkalite group describe -s shop.klite billing --json"
+    )
+)
+@store_or_url_argument
+@click.argument("names", nargs=-1, metavar="[GROUP]...", shell_complete=complete_group)
+@json_option
+def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
+    """Show the members and the progress of the specified groups, or of all groups.
+
+    A consumer group has a committed offset in each partition, and a member that owns it. A share group has a start
+    offset, before which all records are finished, and in-flight records, which members have acquired.
+    """
+    failed = 0
+    with open_store(store) as opened:
+        listed = {} if names else {one.group_id: one for one in opened.admin.groups()}
+        for name in dict.fromkeys(names or listed):
+            try:
+                found = listed.get(name) or opened.admin.groups(name)[0]
+            except kafkalite.KafkaliteError as error:
+                show_error(error)
+                failed += 1
+                continue
+            if as_json:
+                output.print_json(_as_json(found))
+            else:
+                _print(found)
+    if failed:
+        fail()
+
+
+def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
+    return {
+        "group": found.group_id,
+        "type": found.type,
+        "state": found.state,
+        "epoch": found.epoch,
+        "assignor": found.assignor,
+        "lag": found.lag,
+        "members": [
+            {
+                "member": one.member_id,
+                "client": one.client_id,
+                "instance": one.instance_id,
+                "epoch": one.epoch,
+                "partitions": [f"{each.topic}-{each.partition}" for each in one.partitions],
+            }
+            for one in found.members
+        ],
+        "partitions": [one._asdict() for one in found.partitions],
+    }
+
+
+def _print(found: kafkalite.GroupInfo) -> None:
+    facts = {"group": found.group_id, "type": found.type, "state": found.state, "epoch": found.epoch, "lag": found.lag}
+    output.print_facts(facts | ({"assignor": found.assignor} if found.assignor else {}))
+    if found.members:
+        output.print_heading("members")
+        rows = [
+            (one.member_id, one.client_id, one.instance_id, one.epoch, len(one.partitions)) for one in found.members
+        ]
+        output.print_table(["MEMBER", "CLIENT", "INSTANCE", "EPOCH", "PARTITIONS"], rows, right=["EPOCH", "PARTITIONS"])
+    output.print_heading("partitions")
+    partitions: list[tuple[object, ...]] = [
+        (one.topic, str(one.partition), one.committed, one.end, one.lag) for one in found.partitions
+    ]
+    if found.type == "Share":
+        columns = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED"]
+        last: list[tuple[object, ...]] = [(one.in_flight, one.delayed) for one in found.partitions]
+    else:
+        columns = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]
+        last = [(one.owner,) for one in found.partitions]
+    shown = [(*row, *more) for row, more in zip(partitions, last, strict=True)]
+    output.print_table(columns, shown, right=[*columns[1:5], "IN-FLIGHT", "DELAYED"])
+
+
+@group.command(
+    epilog=examples(
+        "kafkalite group seek -s shop.klite billing -o earliest",
+        "kafkalite group seek -s shop.klite billing -t orders -o @-1h",
+        "kafkalite group seek -s shop.klite billing -t orders -p 2 -o 1500 --dry-run",
+    )
+)
+@store_or_url_argument
+@click.argument("name", metavar="GROUP", shell_complete=complete_group)
+@click.option(
+    "-o", "--offset", "position", type=PositionType(), required=True, metavar="WHERE",
+    help="Where the group resumes: earliest, latest, an offset (42), the last ten (-10), a time (@2013-01-01T05:00, "
+    "UTC), or a time before now (@-1h).",
+)  # fmt: skip
+@click.option(
+    "-t", "--topic", "topics", multiple=True, metavar="TOPIC", shell_complete=complete_topic,
+    help="Only this topic; otherwise all topics in which the group has offsets. May be repeated.",
+)  # fmt: skip
+@click.option(
+    "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
+    help="Only this partition. May be repeated.",
+)  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Print the changes without applying them.")
+@json_option
+def seek(
+    store: str,
+    name: str,
+    *,
+    position: PositionSpec,
+    topics: Sequence[str],
+    partitions: Sequence[int],
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Set the offsets of a group that has no members. With --topic, create a consumer group if it is missing.
+
+    A share group restarts at these offsets: it delivers all later records, even those that were already processed.
+    """
+    with open_store(store, write=not dry_run) as opened:
+        known = _known_offsets(opened, name, must_exist=not topics)
+        found: dict[kafkalite.TopicPartition, int] = {}
+        for topic in topics or sorted({one.topic for one in known}):
+            offsets = offsets_at(get_topic(opened, topic), position, partitions)
+            found |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
+        if not dry_run:
+            opened.admin.alter_offsets(name, found)
+    rows = [(one.topic, str(one.partition), known.get(one), offset) for one, offset in sorted(found.items())]
+    if as_json:
+        for topic, partition, before, offset in rows:
+            output.print_json({"topic": topic, "partition": int(partition), "before": before, "offset": offset})
+    else:
+        columns = ["TOPIC", "PARTITION", "BEFORE", "OFFSET"]
+        output.print_table(columns, rows, right=columns[1:])
+
+
+def _known_offsets(
+    opened: kafkalite.Store, name: str, *, must_exist: bool
+) -> Mapping[kafkalite.TopicPartition, int | None]:
+    try:
+        (info,) = opened.admin.groups(name)
+    except LookupError:
+        if must_exist:
+            raise
+        return {}
+    return {kafkalite.TopicPartition(one.topic, one.partition): one.committed for one in info.partitions}
+
+
+@group.command(
+    epilog=examples(
+        "kafkalite group config -s shop.klite mailers",
+        "kafkalite group config -s shop.klite mailers -c share.auto.offset.reset=latest",
+        "kafkalite group config -s shop.klite mailers --reset share.auto.offset.reset",
+    )
+)
+@store_or_url_argument
+@click.argument("name", metavar="GROUP", shell_complete=complete_group)
+@settings_option
+@click.option("--reset", multiple=True, metavar="NAME", help="Restore the default of a setting. May be repeated.")
+@json_option
+def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[str], as_json: bool) -> None:
+    """Show the settings that were set on a group, after any changes. The group need not exist yet."""
+    if both := sorted(settings.keys() & set(reset)):
+        raise click.UsageError(f"{both[0]} is both set and reset: remove one")
+    changes = {**settings, **dict.fromkeys(reset)}
+    with open_store(store, write=bool(changes)) as opened:
+        if changes:
+            opened.admin.alter_group(name, config=changes)
+        found = dict(sorted(opened.admin.group_settings(name).items()))
+    if as_json:
+        output.print_json({"group": name, "settings": found})
+    elif found:
+        output.print_facts({setting.replace("_", "."): as_text(value) for setting, value in found.items()})
+    else:
+        output.note(f"all settings of group {name!r} have their defaults")
+
+
+@group.command(
+    epilog=examples(
+        "kafkalite group delete -s shop.klite billing", "kafkalite group delete -s shop.klite old-1 old-2 --yes"
+    )
+)
+@store_or_url_argument
+@groups_argument
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> None:
+    """Delete groups that have no members, and their offsets. On a terminal, this asks for confirmation."""
+    failed = 0
+    with open_store(store, write=True) as opened:
+        for name in dict.fromkeys(names):
+            question = f"Delete group {name!r} and its offsets?"
+            done = "deleted"
+            try:
+                if yes or not is_interactive() or click.confirm(question, err=True):
+                    opened.admin.delete_group(name)
+                else:
+                    done = "kept"
+            except kafkalite.KafkaliteError as error:
+                show_error(error)
+                failed += 1
+                continue
+            if as_json:
+                output.print_json({"group": name, "result": done})
+            else:
+                output.console().print(f"{name}: {done}", markup=False)
+    if failed:
+        fail()

@@ -1,0 +1,75 @@
+"""`kafkalite restore`: create a store from a continuous backup."""
+
+import contextlib
+from datetime import UTC, datetime, timedelta
+from typing import Literal
+
+import rich_click as click
+from rich.console import Console
+
+from kafkalite.cli import position
+from kafkalite.cli.app import examples
+from kafkalite.cli.backup_options import require_extra
+from kafkalite.cli.options import json_option
+from kafkalite.cli.output import print_facts, print_json
+from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.service import showing_log
+from kafkalite.system import clock
+
+
+def _time(_context: click.Context, _option: click.Parameter, text: str | None) -> datetime | None:
+    if text is None:
+        return None
+    try:
+        found: datetime | timedelta = position.parse(f"@{text.removeprefix('@')}").value
+        return found if isinstance(found, datetime) else datetime.fromtimestamp(clock.now_ms() / 1000, UTC) - found
+    except (ValueError, OverflowError) as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command(
+    epilog=examples(
+        "kafkalite restore s3://bucket/shop shop.klite",
+        "kafkalite restore s3://bucket/shop data/ --until 2026-03-01T09:30",
+        "kafkalite restore file:///mnt/backups/shop shop.klite --until -10m",
+    )
+)
+@click.argument("url")
+@click.argument("target", type=click.Path())
+@click.option(
+    "--until", metavar="TIME", callback=_time,
+    help="Restore only what was uploaded by then: a time (in UTC, unless it has a time zone), or -1h before now.",
+)  # fmt: skip
+@click.option(
+    "--clock", "wrong_clock", type=click.Choice(["ahead", "behind"]),
+    help="If the uploader's clock went back near --until: whether it was ahead before that, or behind after it.",
+)  # fmt: skip
+@json_option
+def restore(
+    url: str, target: str, *, until: datetime | None, wrong_clock: Literal["ahead", "behind"] | None, as_json: bool
+) -> None:
+    """Create a store from a continuous backup, and check it.
+
+    URL is that of `kafkalite backup`, and TARGET must not exist. The store ends at a commit boundary, and has the group
+    offsets of that moment. A TARGET without a suffix, or with a trailing separator, is a directory. An interrupted
+    restore leaves TARGET-unfinished, never a partial TARGET.
+    """
+    require_extra()
+    from kafkalite import backup  # noqa: PLC0415  (it needs the extra)
+
+    with showing_log(Console(stderr=True)), advancing("checking", "bytes") as on_check, contextlib.ExitStack() as first:
+        on_download = first.enter_context(advancing("downloading", "bytes"))
+
+        def check_progress(done: int, total: int) -> None:
+            first.close()  # one bar at a time
+            on_check(done, total)
+
+        made = backup.restore(
+            url, target, until=until, clock=wrong_clock, progress=on_download, check_progress=check_progress
+        )
+    time = made.uploaded_at.isoformat(timespec="milliseconds")
+    if as_json:
+        print_json(made._asdict() | {"path": str(made.path), "uploaded_at": time})
+    else:
+        check = f"ok, {made.records:,} records"
+        print_facts({"restored": made.path, "generation": made.generation, "as of": time, "check": check})

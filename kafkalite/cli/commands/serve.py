@@ -1,0 +1,167 @@
+"""`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
+
+import contextlib
+from collections.abc import Mapping
+from time import monotonic, sleep
+from typing import TYPE_CHECKING, Final, TypedDict
+
+import rich_click as click
+from rich.console import Console
+from rich.live import Live
+from rich.text import Text
+
+import kafkalite
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
+from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
+from kafkalite.cli.service import (
+    ServiceCommand,
+    http_port_option,
+    log_screen,
+    monitoring,
+    query_runner_class,
+    super_users_of,
+)
+from kafkalite.config import resolved
+from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
+from kafkalite.server.http.probe import Probe
+from kafkalite.server.server import tls_of
+from kafkalite.system import disk, signals
+
+if TYPE_CHECKING:
+    from kafkalite.registry import Registry
+
+SECONDS: Final = 1.0
+"""The refresh interval of the status line."""
+
+
+class Access(TypedDict):
+    """The security options of both the server and the registry."""
+
+    tls_cert: str | None
+    tls_key: str | None
+    insecure: bool
+
+
+PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compiler to make that faster"
+
+
+@click.command(
+    cls=ServiceCommand,
+    epilog=examples(
+        "kafkalite serve shop.klite",
+        "kafkalite serve shop.klite --port 19092 -c num.partitions=3",
+        "kafkalite serve shop.klite --registry-port 8081",
+        "kafkalite serve shop.klite --sql",
+        "kafkalite serve shop.klite --host 0.0.0.0 --tls-cert cert.pem --tls-key key.pem "
+        "-c advertised.listeners=example.com:9092",
+    ),
+)
+@store_or_url_argument
+@click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
+@click.option(
+    "-p", "--port", type=click.IntRange(0, 65535), default=9092, show_default=True,
+    help="The port to listen on; 0 picks a free one.",
+)  # fmt: skip
+@click.option(
+    "--tls-cert", type=click.Path(), metavar="FILE",
+    help="Enable TLS with the certificate chain in this PEM file.",
+)  # fmt: skip
+@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
+@click.option(
+    "--insecure", is_flag=True,
+    help="Allow remote clients without TLS or users. Without users, anyone may read and write everything.",
+)  # fmt: skip
+@click.option(
+    "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
+    help="Also serve a schema registry on this port; Confluent's is 8081.",
+)  # fmt: skip
+@http_port_option
+@click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
+@backup_options
+@settings_option
+def serve(
+    store: str,
+    *,
+    host: str,
+    port: int,
+    tls_cert: str | None,
+    tls_key: str | None,
+    insecure: bool,
+    registry_port: int | None,
+    http_port: int | None,
+    runs_sql: bool,
+    backup: MakeUploader | None,
+    settings: dict[str, str],
+) -> None:
+    """Serve a store to Kafka clients, as a single-broker cluster.
+
+    The store is created if it is missing. Other processes may keep using it directly. SIGTERM and Ctrl-C stop the
+    server after it has answered in-flight requests.
+
+    If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
+    Listening on a non-loopback address requires users and TLS.
+
+    With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry and --sql run.
+    """
+    if is_url(store) and registry_port is None and not runs_sql:
+        raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
+    if is_url(store) and http_port is not None:
+        raise click.UsageError(f"--http-port needs a store's path: for the metrics of {store}, run `kafkalite metrics`")
+    runner_class = query_runner_class() if runs_sql else None
+    signals.terminate_like_ctrl_c()
+    disk.raise_open_file_limit()  # as Java does: it limits connections and group members
+    server, probe, tls = None, Probe(), tls_of(tls_cert, tls_key)
+    with monitoring(host, http_port, tls, probe.state, settings), contextlib.ExitStack() as stack:
+        access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
+        if not is_url(store):
+            found, served = resolved("server", {}, settings), stack.enter_context(connect(store))
+            server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
+            stack.enter_context(server)
+        if backup is not None:
+            uploader = stack.enter_context(backup(stack.enter_context(connect(store))))
+            if server is not None:
+                stack.callback(server.close)  # first, so that the last upload has all acknowledged records
+        if registry_port is not None:
+            opened = stack.enter_context(connect(store))
+            registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
+            output.note(f"the schema registry is at {registry.url}")
+        if runner_class is not None:
+            stack.enter_context(runner_class(stack.enter_context(connect(store))))
+        try:
+            if server is not None:
+                check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
+                output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
+            _watch(server, log_screen())
+        except KeyboardInterrupt:
+            output.note("stopping")
+    if backup is not None and not uploader.close():
+        raise last_upload_failed(store)
+
+
+def start_registry(
+    store: kafkalite.Store, host: str, port: int, access: Access, settings: Mapping[str, str]
+) -> "Registry":
+    """Start a schema registry with the server's `super.users`."""
+    try:
+        from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(str(error)) from error  # the message names the extra
+    return Registry(store, host, port, **access, super_users=super_users_of(settings))
+
+
+def _watch(server: kafkalite.Server | None, screen: Console) -> None:
+    """Show the server's activity until interrupted."""
+    if server is None or not screen.is_terminal:
+        while True:
+            sleep(signals.WAIT_SECONDS)
+    with Live(console=screen, transient=True, auto_refresh=False) as live:
+        at, answered = monotonic(), server.request_count
+        while True:
+            sleep(SECONDS)
+            now, count = monotonic(), server.request_count
+            rate = output.count(round((count - answered) / (now - at)))
+            clients = output.plural(server.connection_count, "connection")
+            live.update(Text(f"{clients}, {rate} requests/s", style="bold"), refresh=True)
+            at, answered = now, count

@@ -1,0 +1,181 @@
+"""`kafkalite sql`: run statements from an argument, a script or a shell, and run persistent queries as a service."""
+
+import contextlib
+import os
+import signal
+import stat
+import sys
+import threading
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NoReturn
+
+import rich_click as click
+from click.exceptions import Exit
+from rich.console import Console
+
+from kafkalite import KafkaliteError
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
+from kafkalite.cli.service import query_runner_class, showing_log
+from kafkalite.cli.sql_shell.session import Session, Terminated
+from kafkalite.cli.sql_shell.text import Export, format_of, statements
+from kafkalite.errors import missing_extra
+from kafkalite.system.signals import STOPPING, TERMINATION, handling
+
+TERMINATED: Final = 128 + signal.SIGTERM
+"""The exit status when SIGTERM cuts a finite statement short."""
+STOP_SECONDS: Final = 8.0
+"""How long a service waits for its queries to stop. Docker sends SIGKILL after 10 seconds."""
+
+
+@click.command(
+    cls=StoreCommand,
+    epilog=examples(
+        "kafkalite sql shop.klite",
+        "kafkalite sql shop.klite 'SELECT item, sum(amount) FROM orders GROUP BY item'",
+        "kafkalite sql shop.klite 'SELECT * FROM orders' --output orders.parquet",
+        "kafkalite sql shop.klite 'SELECT * FROM orders WHERE amount > 1000 EMIT CHANGES'",
+        "kafkalite sql shop.klite < report.sql",
+        "kafkalite sql shop.klite --run",
+    ),
+)
+@store_or_url_argument
+@click.argument("query", required=False)
+@click.option("--run", is_flag=True, help="Run the persistent queries until SIGTERM or Ctrl-C, after QUERY if any.")
+@click.option("--once", is_flag=True, help="Stop --run or an INSERT once it has read all existing records.")
+@click.option(
+    "-o", "--output", "path", type=click.Path(dir_okay=False), metavar="FILE",
+    help="Write the result to FILE.parquet or FILE.csv.",
+)  # fmt: skip
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
+@json_option
+def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, as_json: bool) -> None:
+    """Run SQL over topics.
+
+    Without QUERY, it starts a shell, or reads a script from standard input. With --run, it reads standard input only
+    if that is a file or QUERY is `-`. Each statement ends with a semicolon.
+
+    Each topic is a table. Its columns are the fields of its values, and _key, _partition, _offset, _timestamp,
+    _headers and _error. The SQL is DuckDB's. A name with characters other than letters, digits and _ needs double
+    quotes: "order-events". COPY (SELECT …) TO 'FILE.parquet' exports a result, as --output does.
+
+    A query that ends in EMIT CHANGES prints each change as it arrives, until Ctrl-C. CREATE STREAM … AS and CREATE
+    TABLE … AS store such a query, and --run runs all stored queries. INSERT INTO topic SELECT … EMIT CHANGES runs in
+    the foreground, and prints its progress.
+    """
+    if as_csv and as_json:
+        raise click.UsageError("--csv and --json both set the format: omit one")
+    if path is not None and (run or as_csv or as_json):
+        raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
+    session = Session(store, "csv" if as_csv else "json" if as_json else "table", once)
+    try:
+        with handling(TERMINATION, _terminate):
+            if path is not None:
+                session.export(_export(query, path))
+            elif run:
+                _run_service(session, query)
+            elif query is None and sys.stdin.isatty():
+                _run_shell(session)
+            else:
+                _run_script(session, _script(query))
+    except Terminated:
+        raise Exit(0 if run or session.is_streaming else TERMINATED) from None
+
+
+def _terminate(_: int, __: object) -> NoReturn:
+    raise Terminated
+
+
+def _script(query: str | None) -> Iterable[str]:
+    """Return the statements of QUERY or of standard input."""
+    if query is None or query == "-":
+        return statements(sys.stdin)
+    return list(statements([query])) or [query]  # `Store.sql` reports an empty query
+
+
+def _run_script(session: Session, script: Iterable[str]) -> None:
+    is_empty = True
+    for statement in script:
+        is_empty = False
+        session.execute(statement)
+    if is_empty:
+        open_store(session.store).close()  # reports a missing store
+
+
+def _export(query: str | None, path: str) -> Export:
+    file_format = format_of(path)
+    if file_format is None:
+        raise click.UsageError(f"cannot determine the format of {path!r}: use the extension .parquet or .csv")
+    script = [] if query is None and sys.stdin.isatty() else list(_script(query))
+    if len(script) != 1:
+        raise click.UsageError(f"--output needs exactly one query, but there are {len(script)}")
+    return Export(script[0], Path(path), file_format)
+
+
+def _run_shell(session: Session) -> None:
+    try:
+        from kafkalite.cli.sql_shell.shell import Shell  # noqa: PLC0415  (scripts do not wait for prompt_toolkit)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(missing_extra("the SQL shell", "cli", error)) from error
+    Shell(session).run()
+
+
+@contextlib.contextmanager
+def _exiting_if_stuck(signals: list[int]) -> Iterator[None]:
+    """Exit if the block continues long after a signal, waiting for a server. Commits are atomic, so that is safe."""
+    finished = threading.Event()
+
+    def watch() -> None:
+        while not finished.wait(STOP_SECONDS / 10):
+            if signals and not finished.wait(STOP_SECONDS):
+                output.note(f"the queries have not stopped within {STOP_SECONDS:g} s: exiting without them")
+                os._exit(TERMINATED)
+
+    threading.Thread(target=watch, name="kafkalite-sql-exit", daemon=True).start()
+    try:
+        yield
+    finally:
+        finished.set()
+
+
+def _run_service(session: Session, query: str | None) -> None:
+    """Execute the script, if there is one, and then run the persistent queries."""
+    runner_class = query_runner_class()
+    if query is not None or _is_stdin_a_file():
+        _run_script(replace(session, once=True), _script(query))  # the runner continues an INSERT
+    signals: list[int] = []
+    with showing_log(Console(stderr=True)), _exiting_if_stuck(signals), open_store(session.store, write=True) as opened:
+        runner = runner_class(opened)
+
+        def stop(number: int, _: object) -> None:
+            if signals and number == signal.SIGINT:  # a second Ctrl-C does not wait
+                raise KeyboardInterrupt
+            signals.append(number)
+            runner.stop()
+
+        with handling(STOPPING, stop):
+            if not session.once:
+                output.note(f"running the persistent queries of {session.store}; press Ctrl-C to stop")
+                runner.run()
+            else:
+                try:
+                    runner.run(until="end")
+                except KafkaliteError:
+                    session.execute("SHOW QUERIES")
+                    raise
+    if signal.SIGINT in signals:
+        raise KeyboardInterrupt
+    if session.once:
+        session.execute("SHOW QUERIES")
+
+
+def _is_stdin_a_file() -> bool:
+    """Return whether standard input is a regular file. A service may inherit a pipe that is never closed."""
+    try:
+        return stat.S_ISREG(os.fstat(0).st_mode)
+    except OSError:
+        return False

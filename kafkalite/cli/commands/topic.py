@@ -1,0 +1,336 @@
+"""`kafkalite topic`: create, list, describe, scheduled, alter, repartition, trim, delete."""
+
+import sys
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from itertools import islice
+from typing import Any, Final
+
+import rich_click as click
+
+import kafkalite
+from kafkalite.cli import counts, output
+from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.options import (
+    complete_topic,
+    connect,
+    get_topic,
+    json_option,
+    open_store,
+    settings_option,
+    store_argument,
+    store_or_url_argument,
+)
+from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
+from kafkalite.cli.progress_bar import advancing
+from kafkalite.stats import PartitionStats
+
+SHOWN_SCHEDULED: Final = 20
+
+topics_argument = click.argument(
+    "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
+)  # fmt: skip
+
+
+@click.group(cls=LazyGroup, epilog=examples("kafkalite topic create shop.klite orders -p 3"))
+def topic() -> None:
+    """Create, list, describe, alter, repartition, trim and delete topics."""
+
+
+@topic.command(
+    epilog=examples(
+        "kafkalite topic create shop.klite orders refunds -p 3",
+        "kafkalite topic create audit/ log --durability interval",
+        "kafkalite topic create shop.klite prices -c max.message.bytes=65536 -c compression.type=zstd",
+    )
+)
+@store_or_url_argument
+@topics_argument
+@click.option(
+    "-p", "--partitions", type=click.IntRange(1), metavar="N",
+    help="Partitions per topic. The default is one, until an application requests more while the topic is empty.",
+)  # fmt: skip
+@settings_option
+@click.option("--if-not-exists", is_flag=True, help="Skip existing topics instead of failing.")
+@click.option(
+    "--durability", type=click.Choice(["commit", "interval", "none"]),
+    help="The store's durability, if this command creates it. The default is commit.",
+)  # fmt: skip
+@json_option
+def create(
+    store: str,
+    names: Sequence[str],
+    *,
+    partitions: int | None,
+    settings: dict[str, str],
+    if_not_exists: bool,
+    durability: Any,
+    as_json: bool,
+) -> None:
+    """Create topics, and the store if it is missing.
+
+    Records are retained forever unless retention.ms or retention.bytes is set.
+    """
+    with connect(store, durability=durability) as opened:
+        existing = set(opened.topics())
+
+        def one(name: str) -> str:
+            if name in existing and not if_not_exists:
+                raise CommandFailedError(f"topic {name!r} exists: choose another name, or add --if-not-exists")
+            if name in existing:
+                return "exists"
+            opened.topic(name, partitions=partitions, config=settings)
+            return "created"
+
+        _each(names, one, as_json=as_json)
+
+
+@topic.command("list", epilog=examples("kafkalite topic list shop.klite", "kafkalite topic list shop.klite --json"))
+@store_or_url_argument
+@click.option("--match", metavar="PATTERN", default="*", help="Only names that match, such as 'order*'.")
+@json_option
+def list_(store: str, *, match: str, as_json: bool) -> None:
+    """List the topics of a store, with their partition and record counts.
+
+    On Apache Kafka, and for a local store with very many batches, the last column counts offsets instead.
+    """
+    with open_store(store) as opened:
+        names = [name for name in opened.topics() if fnmatchcase(name, match)]
+        topics = counts.by_topic(counts.partitions_of(opened, names))
+    if as_json:
+        for one in counts.topics_as_json(topics):
+            output.print_json(one)
+    elif topics or not output.is_terminal():
+        counts.print_topics(topics)
+    else:
+        output.note("there are no topics")
+
+
+@topic.command(
+    epilog=examples("kafkalite topic describe shop.klite orders", "kafkalite topic describe shop.klite orders --json")
+)
+@store_or_url_argument
+@click.argument("names", nargs=-1, metavar="[TOPIC]...", shell_complete=complete_topic)
+@json_option
+def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
+    """Show the settings and partition offsets of the specified topics, or of all topics."""
+    failed = 0
+    with open_store(store) as opened:
+        for name in dict.fromkeys(names or opened.topics()):
+            try:
+                found = get_topic(opened, name)
+            except CommandFailedError as error:
+                show_error(error)
+                failed += 1
+                continue
+            partitions = counts.partitions_of(opened, [name])
+            if as_json:
+                output.print_json(_described(found, partitions))
+            else:
+                _print_topic(found, partitions)
+    if failed:
+        fail()
+
+
+def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> dict[str, Any]:
+    return {
+        "topic": found.name,
+        "settings": found.settings,
+        "partitions": [
+            {"partition": one.partition, "beginning_offset": one.start_offset, "end_offset": one.end_offset}
+            | counts.total([one]).as_json()
+            for one in partitions
+        ],
+    }
+
+
+def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> None:
+    total = counts.total(partitions)
+    unit = "offsets" if total.records is None else "records"
+    output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
+    output.print_heading("settings")
+    output.print_facts({one.name: one.value for one in found.describe_settings()})
+    output.print_heading("partitions")
+    columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
+    rows = [
+        (str(one.partition), str(one.start_offset), str(one.end_offset), getattr(counts.total([one]), unit))
+        for one in partitions
+    ]
+    output.print_table(columns, rows, right=columns)
+
+
+@topic.command(
+    epilog=examples("kafkalite topic scheduled shop.klite mails", "kafkalite topic scheduled shop.klite mails --count")
+)
+@store_or_url_argument
+@click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
+@click.option("-n", "--limit", type=click.IntRange(1), metavar="N", help="List at most this many. A table has 20.")
+@click.option("--count", "is_count", is_flag=True, help="Print only their number.")
+@json_option
+def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_json: bool) -> None:
+    """List the records that are waiting for their due time, the earliest first."""
+    with open_store(store) as opened:
+        found = get_topic(opened, name)
+        if is_count:
+            output.print_json(found.scheduled_count())
+        elif as_json:
+            for one in islice(found.scheduled(), limit):
+                times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
+                headers = [{"key": header} | output.plain("value", value) for header, value in one.headers]
+                content = output.plain("key", one.key) | output.plain("value", one.value) | {"headers": headers}
+                output.print_json({"topic": name, "partition": one.partition} | times | content)
+        else:
+            rows = [
+                (
+                    output.moment(one.deliver_at_ms),
+                    str(one.partition),
+                    output.preview(one.key),
+                    output.preview(one.value),
+                )
+                for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED)
+            ]
+            output.print_table(["DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
+            if (total := found.scheduled_count()) > len(rows):
+                output.note(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+
+
+@topic.command(
+    epilog=examples(
+        "kafkalite topic alter shop.klite orders -c retention.ms=604800000 -c compression.type=zstd",
+        "kafkalite topic alter shop.klite orders --partitions 6",
+    )
+)
+@store_or_url_argument
+@topics_argument
+@click.option(
+    "-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new, larger number of partitions."
+)  # fmt: skip
+@settings_option
+@json_option
+def alter(store: str, names: Sequence[str], *, partitions: int | None, settings: dict[str, str], as_json: bool) -> None:
+    """Change topic settings or add partitions. The change applies to all clients.
+
+    Partitions can only be added. Keys are then spread over all of them, so new records of a key may go to a different
+    partition than its old ones. `kafkalite topic repartition` keeps them together.
+    """
+    if not settings and partitions is None:
+        raise click.UsageError(
+            "there is nothing to change: add -c NAME=VALUE, such as -c retention.ms=604800000, or --partitions N"
+        )
+    with open_store(store, write=True) as opened:
+
+        def one(name: str) -> str:
+            get_topic(opened, name).alter(partitions=partitions, config=settings)
+            return "altered"
+
+        _each(names, one, as_json=as_json)
+
+
+@topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
+@store_argument
+@topics_argument
+@click.option(
+    "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
+    help="The new number of partitions, larger or smaller.",
+)  # fmt: skip
+@json_option
+def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
+    """Change the number of partitions, and keep the order of each key. No process may have the store open.
+
+    Copies the records by key, which needs as much disk space as the topic. Records get new offsets. Groups must have
+    caught up, and continue with the next new record. If the command is interrupted, the store has either the old topic
+    or the new one.
+    """
+
+    def one(name: str) -> str:
+        with advancing(f"repartitioning {name}", "items") as on_progress:
+            kafkalite.repartition(store, name, partitions, progress=on_progress)
+        return output.plural(partitions, "partition")
+
+    _each(names, one, as_json=as_json)
+
+
+@topic.command(
+    epilog=examples(
+        "kafkalite topic trim shop.klite orders --before @-7d",
+        "kafkalite topic trim shop.klite orders --before 1000 -p 0 --yes",
+    )
+)
+@store_or_url_argument
+@topics_argument
+@click.option(
+    "--before", "position", type=PositionType(), required=True, metavar="WHERE",
+    help="The first record to keep: earliest, latest, an offset, -N (the last N), a time such as @-7d.",
+)  # fmt: skip
+@click.option(
+    "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
+    help="Only this partition. May be repeated.",
+)  # fmt: skip
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def trim(
+    store: str, names: Sequence[str], *, position: PositionSpec, partitions: Sequence[int], yes: bool, as_json: bool
+) -> None:
+    """Delete the oldest records of topics, and free their disk space. On a terminal, this asks for confirmation."""
+    with open_store(store, write=True) as opened:
+
+        def one(name: str) -> str:
+            found = get_topic(opened, name)
+            before = offsets_at(found, position, partitions)
+            trimmed = [each for each in counts.partitions_of(opened, [name]) if each.partition in before]
+            offsets = sum(max(0, before[each.partition] - each.start_offset) for each in trimmed)
+            total = counts.total(trimmed)
+            amount = output.plural(offsets, "record" if total.records == total.offsets else "offset")
+            question = f"Delete the oldest {amount} of topic {name!r}?"
+            if not yes and is_interactive() and not click.confirm(question, err=True):
+                return "kept"
+            found.delete_records(before)
+            return f"{amount} deleted"
+
+        _each(names, one, as_json=as_json)
+
+
+@topic.command(
+    epilog=examples("kafkalite topic delete shop.klite refunds", "kafkalite topic delete shop.klite old-1 --yes")
+)
+@store_or_url_argument
+@topics_argument
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> None:
+    """Delete topics and all their records. On a terminal, this asks for confirmation."""
+    with open_store(store, write=True) as opened:
+
+        def one(name: str) -> str:
+            get_topic(opened, name)
+            if not yes and is_interactive():
+                total = counts.total(counts.partitions_of(opened, [name]))
+                if not click.confirm(f"Delete topic {name!r} and its {total}?", err=True):
+                    return "kept"
+            opened.delete_topic(name)
+            return "deleted"
+
+        _each(names, one, as_json=as_json)
+
+
+def is_interactive() -> bool:
+    """Return whether a user can answer a prompt."""
+    return sys.stdin.isatty()
+
+
+def _each(names: Sequence[str], do: Any, *, as_json: bool) -> None:
+    """Call `do` for each topic and print its result. Report topics that fail, and fail at the end."""
+    failed = 0
+    for name in dict.fromkeys(names):
+        try:
+            done = do(name)
+        except (kafkalite.KafkaliteError, CommandFailedError) as error:
+            show_error(error)
+            failed += 1
+            continue
+        if as_json:
+            output.print_json({"topic": name, "result": done})
+        else:
+            output.console().print(f"{name}: {done}", markup=False)
+    if failed:
+        fail()

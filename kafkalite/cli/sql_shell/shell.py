@@ -1,0 +1,185 @@
+"""The interactive shell of `kafkalite sql`."""
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+from time import monotonic
+from typing import Final
+
+from prompt_toolkit import PromptSession
+from prompt_toolkit.filters import is_searching
+from prompt_toolkit.history import FileHistory, History, InMemoryHistory
+from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
+from prompt_toolkit.output import create_output
+
+import kafkalite
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError
+from kafkalite.cli.options import connection_config, open_store
+from kafkalite.cli.sql_shell.completion import SqlCompleter, SqlLexer
+from kafkalite.cli.sql_shell.session import Printed, Session, Terminated
+from kafkalite.cli.sql_shell.text import code_tokens, split, statements, tokenize
+from kafkalite.system.log_lines import printable
+
+PROMPT: Final = "sql> "
+CONTINUATION: Final = "...> "
+MAX_ROWS: Final = 40
+"""The default of `.maxrows`, as in DuckDB's shell."""
+QUIT_COMMANDS: Final = (".quit", ".exit", "quit", "exit", "\\q")
+HELP_COMMANDS: Final = (".help", "help", "\\?", "?")
+HELP: Final = """\
+End a statement with a semicolon.
+
+  SHOW TABLES;       list the topics
+  DESCRIBE orders;   list the columns of a topic
+  SHOW QUERIES;      list the persistent queries
+  SELECT * FROM orders EMIT CHANGES;
+                     print rows as they arrive
+  COPY (SELECT …) TO 'result.parquet';
+                     export to .parquet or .csv
+
+  .tables            list the topics
+  .maxrows N         print at most N rows; 0 prints all
+  .help              print this text
+  .quit              quit
+
+  Tab                complete a keyword, topic or column
+  Up, Down, Ctrl-R   browse or search the history
+  Alt-Enter          insert a line break
+  Ctrl-C             cancel the line or the running query
+  Ctrl-D             quit"""
+
+
+class Shell:
+    """Prompts for statements and executes them, until Ctrl-D."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._max_rows = MAX_ROWS if sys.stdout.isatty() else None
+        open_store(session.store).close()  # reports a missing store with a hint
+        config = connection_config(session.store)  # click's context is not available in other threads
+        self._completer = SqlCompleter(
+            partial(kafkalite.connect, session.store, create=False, read_only=True, config=config)
+        )
+        self._prompt: PromptSession[str] = PromptSession(
+            PROMPT,
+            multiline=True,
+            prompt_continuation=CONTINUATION,
+            lexer=SqlLexer(),
+            completer=self._completer,
+            complete_while_typing=False,
+            history=_history(),
+            key_bindings=_key_bindings(),
+            enable_suspend=True,
+            output=None if sys.stdout.isatty() or not sys.stderr.isatty() else create_output(sys.stderr),
+        )
+
+    def run(self) -> None:
+        """Run the shell. Errors and Ctrl-C return to the prompt."""
+        output.note("End a statement with a semicolon.\nTab completes, .help shows help, Ctrl-D quits.")
+        with contextlib.closing(self._completer), contextlib.suppress(EOFError):
+            while True:
+                try:
+                    self._completer.clear_cache()
+                    self._handle(self._prompt.prompt())
+                except (Terminated, BrokenPipeError):
+                    raise
+                except KeyboardInterrupt:
+                    pass
+                except (kafkalite.KafkaliteError, CommandFailedError, OSError) as error:
+                    output.note("\n".join(map(printable, f"error: {error}".splitlines())))
+
+    def _handle(self, text: str) -> None:
+        match _command(text):
+            case None:
+                for statement in statements([text]):
+                    self._execute(statement)
+            case [name] if name in QUIT_COMMANDS:
+                raise EOFError
+            case [name] if name in HELP_COMMANDS:
+                output.note(HELP)
+            case [".tables"]:
+                self._execute("SHOW TABLES")
+            case [".maxrows", number] if number.isdecimal():
+                self._max_rows = min(int(number), sys.maxsize) or None
+            case _:
+                raise CommandFailedError(f"{text.strip()!r} is not a valid command: .help lists the commands")
+
+    def _execute(self, statement: str) -> None:
+        start = monotonic()
+        try:
+            printed = self._session.execute(statement, self._max_rows)
+        except KeyboardInterrupt:
+            output.note(f"\ncanceled after {output.span(monotonic() - start)}")
+            raise
+        if printed is not None:
+            output.note(_summary(printed, monotonic() - start))
+
+
+def _summary(printed: Printed, seconds: float) -> str:
+    summary = f"{output.plural(printed.rows, 'row')} ({output.span(seconds)})"
+    if printed.is_truncated:
+        return f"first {summary}\nThere are more rows: .maxrows 0 prints all, and COPY exports them."
+    return summary
+
+
+def _command(text: str) -> list[str] | None:
+    """Return the words of a shell command, or None if the text is SQL."""
+    words = text.strip().rstrip(";").lower().split()
+    is_command = words and (words[0][0] in ".\\" or " ".join(words) in QUIT_COMMANDS + HELP_COMMANDS)
+    return words if is_command else None
+
+
+def _is_complete(text: str) -> bool:
+    rest = split(text)[1]
+    is_in_comment = any(token.text.startswith("/*") and not token.text.endswith("*/") for token in tokenize(rest))
+    return _command(text) is not None or not (code_tokens(rest) or is_in_comment)
+
+
+def _key_bindings() -> KeyBindings:
+    bindings = KeyBindings()
+
+    @bindings.add("enter", filter=~is_searching)
+    def _(event: KeyPressEvent) -> None:
+        buffer = event.current_buffer
+        if buffer.complete_state and buffer.complete_state.current_completion:
+            buffer.complete_state = None  # accepts the selected completion
+        elif _is_complete(buffer.text):
+            buffer.validate_and_handle()
+        else:
+            buffer.newline(copy_margin=False)
+
+    @bindings.add("escape", "enter", filter=~is_searching)
+    def _(event: KeyPressEvent) -> None:
+        event.current_buffer.newline(copy_margin=False)
+
+    return bindings
+
+
+class _SavedHistory(FileHistory):
+    """A history file whose errors, such as a full disk, do not prevent a statement from running."""
+
+    def load_history_strings(self) -> Iterable[str]:
+        with contextlib.suppress(OSError):
+            return super().load_history_strings()
+        return ()
+
+    def store_string(self, string: str) -> None:
+        with contextlib.suppress(OSError, UnicodeError):
+            super().store_string(string)
+
+
+def _history() -> History:
+    """Return the history in the XDG state directory. Only its owner can read it, since statements contain data."""
+    try:
+        state = Path(os.environ.get("XDG_STATE_HOME", ""))
+        path = (state if state.is_absolute() else Path.home() / ".local" / "state") / "kafkalite" / "sql_history"
+        path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        path.touch(0o600)
+    except (OSError, RuntimeError) as error:  # RuntimeError: there is no home directory
+        output.note(f"warning: the history will not be saved ({error}): set XDG_STATE_HOME to a writable directory")
+        return InMemoryHistory()
+    return _SavedHistory(path)

@@ -1,0 +1,1 @@
+"""Kafka's network protocol as data: the messages of each API, their headers, and the error codes."""

@@ -1,0 +1,60 @@
+"""WriteTxnMarkers: end transactions in partitions."""
+
+from collections.abc import Sequence
+
+from kafkalite.formats.codec.fields import Boolean, Int8, Int16, Int32, Int64, String, Struct, field
+from kafkalite.protocol.api import Api
+
+
+class WritableTxnMarkerTopic(Struct):
+    """The partitions of a topic."""
+
+    name: String
+    partition_indexes: Sequence[Int32]
+
+
+class WritableTxnMarker(Struct):
+    """A producer's marker. `transaction_result` is true for a commit."""
+
+    producer_id: Int64
+    producer_epoch: Int16
+    transaction_result: Boolean
+    topics: Sequence[WritableTxnMarkerTopic]
+    coordinator_epoch: Int32
+    transaction_version: Int8 = field("2+", default=0)
+
+
+class WriteTxnMarkersRequest(Struct):
+    """The markers to write."""
+
+    markers: Sequence[WritableTxnMarker]
+
+
+class WritableTxnMarkerPartitionResult(Struct):
+    """The outcome in a partition."""
+
+    partition_index: Int32
+    error_code: Int16
+
+
+class WritableTxnMarkerTopicResult(Struct):
+    """The partitions of a topic."""
+
+    name: String
+    partitions: Sequence[WritableTxnMarkerPartitionResult]
+
+
+class WritableTxnMarkerResult(Struct):
+    """The topics of a producer's marker."""
+
+    producer_id: Int64
+    topics: Sequence[WritableTxnMarkerTopicResult]
+
+
+class WriteTxnMarkersResponse(Struct):
+    """Each marker."""
+
+    markers: Sequence[WritableTxnMarkerResult]
+
+
+WRITE_TXN_MARKERS = Api(27, WriteTxnMarkersRequest, WriteTxnMarkersResponse, first=1, last=2, flexible=1)

@@ -1,0 +1,658 @@
+"""`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
+
+The member commits confirmed positions itself: at intervals, and before a partition is revoked. The client library's
+auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
+runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and the next run delivers
+the rest.
+"""
+
+from bisect import bisect_left
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Final
+
+from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
+
+from kafkalite import model
+from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.common.topic_state import TopicState
+from kafkalite.config import SETTINGS
+from kafkalite.errors import (
+    ConfigError,
+    CorruptRecordError,
+    FencedMemberError,
+    GroupNotFoundError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    NotEnoughReplicasError,
+    OffsetOutOfRangeError,
+    OutcomeUnknownError,
+    UnknownPartitionError,
+    UnknownTopicError,
+    UnsupportedError,
+)
+from kafkalite.log import log
+from kafkalite.remote.connection import MIN_TIMEOUT
+from kafkalite.remote.failure import client_code, code_of, failure
+from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
+from kafkalite.remote.kafka.reader import (
+    GROWTH_SECONDS,
+    PartitionKey,
+    fetched,
+    is_identity_due,
+    partition_key_of,
+    refuse_replaced,
+    run_of,
+)
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+SERVE_SECONDS: Final = 1.0
+MAX_POLL_INTERVAL_MS: Final = 86_400_000
+"""The maximum that librdkafka accepts."""
+HEARTBEAT_MS: Final = 1000
+"""The heartbeat interval. With Kafka's default of 3000, a new member would wait longer for partitions."""
+JOIN_SECONDS: Final = 2.0
+JOIN_POLL_SECONDS: Final = 0.005
+WAIT_SECONDS: Final = 0.1
+"""The longest single wait for records. After it, `stop` and a closed store are noticed."""
+AUTO_COMMIT_SECONDS: Final = 1.0
+"""How long an automatic commit waits for a kafkalite server."""
+_TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, UnknownTopicError
+"""Errors of an automatic commit that are only logged. The next commit covers its offsets."""
+_NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
+"""Errors of a seek in a partition that the library has not started yet, or has just lost."""
+_DELETED: Final = UnknownPartitionError, UnknownTopicError
+
+
+class KafkaMember:
+    """A `Member` on a Kafka cluster."""
+
+    def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
+        """`writer` commits explicit offsets on a kafkalite server: atomically, and with their exact metadata."""
+        group_id, subscription, settings = config[:3]
+        protocol_settings = _protocol_settings(cluster, settings)
+        self._writer = writer
+        self.group_id = group_id
+        self._name = f"{cluster.name}: group {group_id!r}"
+        self._cluster = cluster
+        self._catalog = topics
+        self._config = config
+        self.has_forfeited = self._is_leaving = self._has_tried = False
+        self._subscription = subscription
+        self._reset = settings["auto_offset_reset"]
+        self._commits = settings["enable_auto_commit"]
+        self._max_poll_records = settings["max_poll_records"]
+        self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
+        self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
+        self.positions: dict[PartitionKey, int] = {}
+        self.paused: set[PartitionKey] = set()
+        self.sought: dict[PartitionKey, int] = {}
+        self._moving: set[PartitionKey] = set()
+        """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
+        self._committed: dict[PartitionKey, int] = {}
+        self._latest_starts: dict[PartitionKey, int] = {}
+        """Where `auto_offset_reset="latest"` started. Until that is committed, a restart would skip records."""
+        self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
+        self._ends: dict[PartitionKey, int] = {}
+        """The offset at which each partition reached its end, after all fetched records."""
+        self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
+        self._runs: deque[Fetched] = deque()
+        self._delivered: dict[PartitionKey, Fetched] = {}
+        """The most recently delivered records of each partition."""
+        self._topics: dict[str, TopicState] = {}
+        self._names: tuple[str, ...] = ()
+        self._applied_pauses: set[PartitionKey] = set()
+        self._error: BaseException | None = None
+        self._corrupt: CorruptRecordError | None = None
+        """Why fetched records were dropped. No later ones may be delivered."""
+        self._unstarted: list[TopicPartition] = []
+        """Partitions whose starting offset could not be looked up. The next fetch retries."""
+        self._first_fetch = Deadline(0)
+        """Until then, a timeout does not end the wait for the first response about a new partition."""
+        self.epoch = 0
+        """How many assignments the cluster has sent."""
+        self._polled_at = self._subscribed_at = clock.monotonic()
+        self._identified: float | None = None
+        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings)
+        self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
+        self._subscribe()
+        self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
+        """The partitions that existed when the member joined."""
+
+    def _subscribe(self) -> None:
+        """Subscribe to the topics; the cluster assigns partitions during a poll.
+
+        Raises `UnknownTopicError`.
+        """
+        self._subscribed_at = clock.monotonic()
+        names = self._subscription.names(self._catalog.names)
+        if names == self._names:
+            return
+        self._names = names
+        for name in set(names) - self._topics.keys():
+            self._topics[name] = self._catalog.get(name)
+        if names:
+            on = {f"on_{event}": getattr(self, f"_on_{event}") for event in ("assign", "revoke", "lost")}
+            self._consumer.subscribe(list(names), **on)
+
+    def leave(self, *, is_final: bool) -> None:
+        """Leave the group. The client knows whether it is a static member."""
+        self._is_leaving = True
+        self._consumer.close()
+
+    @property
+    def member_id(self) -> str:
+        """The member id that the cluster assigned, or a placeholder until then."""
+        return self._consumer.memberid() or "joining"
+
+    def group_metadata(self) -> object:
+        """Return the member's identity, for a Kafka transaction that commits its offsets."""
+        return self._consumer.consumer_group_metadata()
+
+    # Rebalance callbacks, which the library calls in the polling thread
+
+    def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
+        if self._is_leaving:  # a client that is closing never answers a request for offsets
+            return
+        self.epoch += 1
+        self._first_fetch = Deadline(JOIN_SECONDS)
+        assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
+        try:
+            starts = self._starts(partitions)
+        except Exception as error:  # noqa: BLE001  (raised by `fetch`: not through the library)
+            self._error, self._unstarted = error, partitions
+            assign([])  # otherwise the library would start them itself
+            return
+        try:
+            for one in partitions:
+                one.offset = starts[one.topic, one.partition]
+            assign(partitions)
+            for key, offset in starts.items():
+                self.owned[key] = (self._topics[key[0]], key[1])
+                self.positions[key] = self._committed[key] = offset
+            self._config.listener.on_assigned(_names(starts))
+        except Exception as error:  # noqa: BLE001  (as above)
+            self._error = error
+
+    def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
+        """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
+        starts: dict[PartitionKey, int] = {}
+        for one in self._committed_offsets([(one.topic, one.partition) for one in partitions], CALL_SECONDS):
+            key = (one.topic, one.partition)
+            first, end = self._catalog.stable_bounds(self._topics[one.topic], [one.partition])[one.partition]
+            if one.offset >= 0 and first <= one.offset:
+                starts[key] = one.offset
+                continue
+            if self._reset == "error":
+                raise OffsetOutOfRangeError(
+                    f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
+                    "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
+                )
+            starts[key] = self.sought[key] = first
+            if self._reset == "latest" and key in self._original:  # all records of an added partition are new
+                starts[key] = self.sought[key] = self._latest_starts[key] = end
+                self._next_commit = Deadline(0)
+        return starts
+
+    def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
+        keys = [(one.topic, one.partition) for one in partitions]
+        if not self._is_leaving:
+            with suppress(KafkaliteError):  # already reassigned
+                self._commit({key: at for key, at in self._confirmed().items() if key in keys})
+        self._release(self._config.listener.on_revoked, keys)
+
+    def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
+        self._release(self._config.listener.on_lost, [(one.topic, one.partition) for one in partitions])
+
+    def _release(self, report: Callable[[list[model.TopicPartition]], None], keys: list[PartitionKey]) -> None:
+        try:
+            if keys and not self._is_leaving:
+                report(_names(keys))
+        except Exception as error:  # noqa: BLE001  (as above)
+            self._error = error
+        self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
+        self.paused.difference_update(keys)
+        self._moving.difference_update(keys)
+        if not self._is_leaving:
+            self._apply_pauses()  # otherwise a partition could still be paused when it comes back
+        for key in keys:
+            for table in (self.owned, self.positions, self.sought, self._committed, self._ends, self._delivered):
+                table.pop(key, None)
+            self._latest_starts.pop(key, None)
+        self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
+        self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
+
+    # Records
+
+    def sync(self) -> None:
+        """Poll the library and commit, if either is due. A new member waits briefly for its first partitions."""
+        while self._names and not self.epoch and not self._first_assignment.passed():
+            with suppress(KafkaTimeoutError):  # the next fetch retries
+                self._fetch(JOIN_POLL_SECONDS)
+        if clock.monotonic() - self._polled_at > SERVE_SECONDS:
+            self._fetch(0)
+        if self._next_commit.passed():
+            self._auto_commit()
+
+    def _fetch(self, seconds: float) -> None:
+        """Queue the library's fetched messages, waiting at most `seconds` for the first."""
+        self._cluster.use()
+        if self._corrupt is not None:
+            raise self._corrupt
+        self._apply_pauses()
+        self._apply_seeks()
+        if self._unstarted:
+            again, self._unstarted = self._unstarted, []
+            self._on_assign(self._consumer, again)
+        if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
+            self._subscribe()
+        messages = fetched(self._consumer, self._max_poll_records, seconds)
+        self._polled_at = clock.monotonic()
+        for key, some in groupby(messages, partition_key_of):
+            for is_record, found in groupby(some, lambda message: message.error() is None):
+                if is_record and key in self.positions and key not in self._moving:
+                    try:
+                        self._runs.append(run_of(self._subscription.source(self._topics[key[0]]), key[1], list(found)))
+                    except CorruptRecordError as corrupt:
+                        self._corrupt = corrupt
+                        raise
+                elif not is_record:
+                    self._handle_events(key, list(found))
+        if messages and is_identity_due(self._cluster, self._identified):
+            end = client_code("PARTITION_EOF")  # other errors may mean that the cluster is unreachable
+            names = {one.topic() for one in messages if one.error() is None or one.error().code() == end}
+            self._restart_replaced(names & self._topics.keys())
+        self._skip_control_records()
+        if self._error is not None:  # last, so that no record is lost
+            error, self._error = self._error, None
+            raise error
+
+    def _restart_replaced(self, names: Iterable[str]) -> None:
+        """Start at the beginning of topics that were created again: the library would keep its old offsets."""
+        for name in names:
+            try:
+                refuse_replaced(self._cluster, self._catalog, self._topics[name])
+            except UnknownTopicError:
+                with suppress(UnknownTopicError):  # only deleted
+                    self._restart(self._catalog.get(name))
+            self._identified = clock.monotonic()
+
+    def _restart(self, topic: TopicState) -> None:
+        numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
+        for number, (first, _) in self._catalog.stable_bounds(topic, numbers).items():
+            key = topic.name, number
+            self.owned[key] = topic, number
+            self._delivered.pop(key, None)
+            self._go_to(key, first)
+            self._latest_starts.pop(key, None)
+            self.sought[key] = self._committed[key] = first
+        self._topics[topic.name] = topic
+        if self._end_ids.get(topic.name) != topic.topic_id:
+            self._end_ids.pop(topic.name, None)
+
+    def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
+        for event in events:
+            error: KafkaError = event.error()
+            if error.code() == client_code("PARTITION_EOF"):
+                if key not in self._moving:
+                    self._ends[key] = event.offset()
+            elif error.code() == client_code("MAX_POLL_EXCEEDED"):
+                log().warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
+            else:
+                self._error = self._error or _member_failure(error, self._name)
+
+    def _skip_control_records(self) -> None:
+        """Advance the positions of fully read partitions past records that are never delivered."""
+        waiting = {_key_of_run(run) for run in self._runs} | self.paused  # a paused one may have a record in flight
+        for key, end in self._ends.items():
+            if key not in waiting and self.positions.get(key, end) < end:
+                self.positions[key] = end
+
+    def _apply_pauses(self) -> None:
+        """Pause partitions in the library once `max_poll_records` of them are queued here.
+
+        Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
+        """
+        if not self.paused and not self._applied_pauses:
+            return
+        queued: Counter[PartitionKey] = Counter()
+        for run in self._runs:
+            queued[_key_of_run(run)] += len(run.columns.offsets)
+        full = {key for key in self.paused if key in self._applied_pauses or queued[key] >= self._max_poll_records}
+        if full != self._applied_pauses:
+            self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
+            self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
+            self._applied_pauses = full
+
+    def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
+        """Return the next partition with fetched records before its end in `ends`, or None."""
+        for run in self._runs:
+            if _key_of_run(run) not in self.paused and (
+                ends is None or run.columns.offsets[0] < ends.get(_key_of_run(run), 0)
+            ):
+                return _key_of_run(run)
+        return None
+
+    def end_offsets(self) -> dict[PartitionKey, int]:
+        topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
+        if any(topic.name not in self._names for topic in topics):
+            self._subscribe()
+        self._end_ids = {topic.name: topic.topic_id for topic in topics}
+        known = self._original | self.owned.keys()
+        if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
+            with suppress(KafkaliteError):  # in a classic group, only new metadata starts the rebalance
+                self._consumer.list_topics(timeout=JOIN_SECONDS)
+        return {
+            (topic.name, number): end
+            for topic in topics
+            for number, (_, end) in self._catalog.stable_bounds(topic, range(topic.partition_count)).items()
+        }
+
+    def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
+        if ends is not None and self._is_at(ends):
+            self._has_tried = False
+            self.commit_confirmed()
+            return False
+        is_starting = not self._first_fetch.passed() and not self._has_heard_of_all()
+        if deadline.passed() and self._has_tried and not is_starting:
+            self._has_tried = False
+            self._auto_commit()
+            return False
+        self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
+        self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
+        if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
+            self._config.wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
+        return True
+
+    def _has_heard_of_all(self) -> bool:
+        """Return whether every partition that is not paused has sent records or its end."""
+        return self.owned.keys() <= self._ends.keys() | self._delivered.keys() | self.paused
+
+    def wake(self) -> None:
+        """No wait takes longer than `WAIT_SECONDS`."""
+
+    def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
+        """Return whether all records before these ends were delivered, and no partition is still to come."""
+        ends = {key: end for key, end in ends.items() if key[0] in self._end_ids}
+        queued = {_key_of_run(run): run.columns.offsets[0] for run in reversed(self._runs)}  # past transaction markers
+        if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
+            return False
+        is_complete = ends.keys() <= self._original | self.owned.keys()
+        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_settled(ends)
+
+    def _is_settled(self, ends: Iterable[PartitionKey]) -> bool:
+        """Return whether the other members have all partitions that this one has not started."""
+        if not self._names:
+            return True
+        try:
+            group = self._described()
+        except GroupNotFoundError:  # this is its first member, and it has not joined yet
+            return False
+        others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
+        taken = {*self.owned, *((one.topic, one.partition) for keys in others for one in keys)}
+        missing = {key[0] for key in ends if key[0] in self._names and key not in taken}
+        has_joined = len(others) < len(group.members)
+        return has_joined and group.state is ConsumerGroupState.STABLE and all(map(self._is_deleted, missing))
+
+    def _is_deleted(self, name: str) -> bool:
+        """Return whether a topic was deleted since `end_offsets`, even if a new one has its name."""
+        try:
+            return self._catalog.get(name).topic_id != self._end_ids[name]
+        except UnknownTopicError:
+            return True
+
+    def take(
+        self, partition: PartitionKey, max_records: int | None, ends: Mapping[PartitionKey, int] | None
+    ) -> Fetched | None:
+        run = next(run for run in self._runs if _key_of_run(run) == partition)
+        self._runs.remove(run)
+        self._delivered[partition] = run
+        count = len(run.columns.offsets) if max_records is None else max_records
+        if ends is not None:
+            count = min(count, bisect_left(run.columns.offsets, ends[partition]))
+        return self.shorten(partition, run, count)
+
+    def shorten(self, partition: PartitionKey, fetched: Fetched, count: int) -> Fetched:
+        if count >= len(fetched.columns.offsets):
+            return fetched
+        self._runs.appendleft(fetched.part(count, None))
+        return fetched.part(0, count)
+
+    def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
+        def track(_: int) -> None:
+            if clock.monotonic() - self._polled_at > SERVE_SECONDS:
+                self._config.listener.interrupt()
+
+        return track
+
+    # Positions
+
+    def settle(self, partition: PartitionKey, position: int, *, is_consumed: bool) -> None:
+        if is_consumed:
+            self.positions[partition] = position
+        else:
+            self._go_to(partition, position)
+
+    def seek(self, partition: PartitionKey, offset: int) -> None:
+        self._go_to(partition, offset)
+        self.sought[partition] = offset
+        self._committed.pop(partition, None)
+        if self._commits:
+            with suppress(FencedMemberError):  # already reassigned
+                self._commit({partition: offset})
+
+    def hold(self, is_held: bool) -> None:
+        """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
+
+    def rewind(self, timeout: float) -> None:
+        found = self._committed_offsets(self.positions.keys() - self.sought.keys(), max(timeout, MIN_TIMEOUT))
+        self.record_commit({(one.topic, one.partition): one.offset for one in found if one.offset >= 0})
+        for key in list(self.positions):
+            self._go_to(key, self.sought[key] if key in self.sought else self._committed[key])
+
+    def _go_to(self, key: PartitionKey, offset: int) -> None:
+        """Continue a partition at another offset."""
+        values = self._delivered.pop(key, None)
+        self.positions[key] = offset
+        offsets = values.columns.offsets if values is not None else ()
+        if values is not None and offset in offsets:  # the fetched records are still valid
+            self._runs = deque(
+                run for run in self._runs if _key_of_run(run) != key or run.columns.offsets[0] not in offsets
+            )
+            self._runs.appendleft(values.part(offsets.index(offset), None))
+            return
+        self._runs = deque(run for run in self._runs if _key_of_run(run) != key)
+        self._ends.pop(key, None)
+        self._moving.add(key)
+        self._apply_seeks()
+
+    def _apply_seeks(self) -> None:
+        for key in list(self._moving):
+            try:
+                self._consumer.seek(TopicPartition(*key, self.positions[key]))
+                self._moving.remove(key)
+            except KafkaliteError as error:
+                if code_of(error) not in _NOT_FETCHING:
+                    raise
+
+    def bounds(self, partition: PartitionKey) -> tuple[int, int]:
+        """Return a partition's log start offset and last stable offset."""
+        return self._catalog.stable_bounds(self._topics[partition[0]], [partition[1]])[partition[1]]
+
+    def lag(self, partition: PartitionKey, position: int) -> int:
+        """Return the number of offsets after this position."""
+        return max(0, self.bounds(partition)[1] - position)
+
+    # Offsets
+
+    def uncommitted(self, offsets: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
+        return {key: at for key, at in offsets.items() if self._committed.get(key) != at}
+
+    def commit(
+        self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str], *, is_explicit: bool
+    ) -> None:
+        if self._writer is None or not is_explicit or not offsets:
+            self._commit(offsets, metadata)
+            return
+        self._write(self._writer, MemberOffsets(self, offsets, metadata), CALL_SECONDS)
+
+    def _write(self, writer: Writer, offsets: MemberOffsets, timeout: float) -> None:
+        commit = Commit()
+        commit.member_offsets = offsets
+        writer.commit_transaction(commit, timeout)
+        self.record_commit(offsets.offsets)
+
+    def _confirmed(self) -> dict[PartitionKey, int]:
+        """Return the offsets that the member commits without being asked."""
+        return self._latest_starts | (self.uncommitted(self.positions) if self._commits else {})
+
+    def _auto_commit(self) -> None:
+        """Commit the confirmed positions, if the cluster can do that now."""
+        offsets = self._confirmed()
+        try:
+            if self._writer is None or not offsets:
+                self._commit(offsets)
+            else:
+                self._write(self._writer, MemberOffsets(self, offsets), AUTO_COMMIT_SECONDS)
+        except _TRANSIENT as error:
+            log().warning("group %r: an automatic commit failed: %s", self.group_id, error)
+        self._next_commit = Deadline(self._config.settings["auto_commit_interval_ms"] / 1000)
+
+    def commit_confirmed(self) -> bool:
+        try:
+            self._commit(self._confirmed())
+        except FencedMemberError as error:
+            log().warning("%s; the records since the last commit are delivered again", error)
+            return False
+        return True
+
+    def _commit(self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str] | None = None) -> None:
+        if not offsets:
+            return
+        self.refuse_replaced(offsets)
+        texts = metadata or {}
+        requested = [TopicPartition(*key, offset, texts.get(key, "")) for key, offset in offsets.items()]
+        if self._writer is not None:
+            self._writer.settle(CALL_SECONDS)  # an automatic commit that timed out must not replace this one
+        for result in self._consumer.commit(offsets=requested, asynchronous=False):
+            if result.error is not None:
+                raise failure(result.error, f"{self._name}: committing offsets")
+        self.record_commit(offsets)
+
+    def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
+        """Raise `FencedMemberError` if a topic was recreated since it was read. Kafka would accept stale offsets."""
+        read = {name: self._topics[name] for name, _ in keys if name in self._topics}
+        identified = self._identified
+        self._restart_replaced(read)
+        self._identified = identified  # other topics may still be due
+        for name, topic in read.items():
+            if self._topics[name] is not topic:
+                raise FencedMemberError(
+                    f"topic {name!r} was deleted and created again since group {self.group_id!r} read it: nothing "
+                    "was committed, and the group continues at the beginning of the new topic"
+                )
+
+    def record_commit(self, offsets: Mapping[PartitionKey, int]) -> None:
+        """Record that offsets were committed."""
+        self._committed |= offsets
+        for key, offset in offsets.items():
+            if self._latest_starts.pop(key, None) != offset:  # the start must not replace a seek
+                self.sought.pop(key, None)
+
+    def committed(self, partition: PartitionKey) -> int | None:
+        """Return the group's committed offset for a partition."""
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        return found.offset if found.offset >= 0 else None
+
+    def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
+        """Look up the group's offsets, which are negative where it has none."""
+        partitions = [TopicPartition(*key) for key in keys]
+        found: list[TopicPartition] = self._consumer.committed(partitions, timeout) if partitions else []
+        for one in found:
+            if one.error is not None and not isinstance(error := failure(one.error, self._name), _DELETED):
+                raise error
+        return found
+
+    def members(self) -> dict[str, list[model.TopicPartition]]:
+        """Return all members, with their partitions."""
+        return {
+            member.member_id: sorted(
+                model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions
+            )
+            for member in self._described().members
+        }
+
+    def _described(self) -> Any:
+        name = self.group_id
+        return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]
+
+
+def _new_consumer(
+    cluster: KafkaCluster, group_id: str, settings: Mapping[str, Any], protocol_settings: dict[str, Any]
+) -> ConsumerClient:
+    values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
+    if settings["group_instance_id"] is not None:
+        values["group_instance_id"] = settings["group_instance_id"]
+    poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
+    return cluster.client(
+        ConsumerClient,
+        group_id=group_id,
+        enable_auto_commit=False,
+        enable_partition_eof=True,
+        auto_offset_reset=settings["auto_offset_reset"],
+        max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
+        **values,
+    )
+
+
+def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Choose the rebalance protocol, and return librdkafka's settings for it.
+
+    The consumer protocol (KIP-848) has no round-robin assignor, the broker sets its session timeout, and a static
+    member that crashed cannot rejoin before that timeout. So on Kafka, those settings select the classic protocol. A
+    kafkalite server prefers the consumer protocol, because only then can its local processes be in the same group.
+    """
+    strategy, protocol = settings["partition_assignment_strategy"], settings["group_protocol"]
+    has_timeout = settings["session_timeout_ms"] != SETTINGS["group"]["session_timeout_ms"].default
+    if callable(strategy):
+        raise UnsupportedError("a function cannot assign partitions over kafka://: pass the name of a strategy")
+    if protocol is None:
+        is_static = settings["group_instance_id"] is not None
+        needs_classic = strategy == "roundrobin" or ((has_timeout or is_static) and not cluster.is_kafkalite)
+        protocol = "consumer" if cluster.offers_consumer_protocol and not needs_classic else "classic"
+    if protocol == "classic":
+        return {
+            "partition_assignment_strategy": "cooperative-sticky" if strategy == "sticky" else strategy,
+            "session_timeout_ms": settings["session_timeout_ms"],
+            "heartbeat_interval_ms": HEARTBEAT_MS,
+        }
+    if not cluster.offers_consumer_protocol or strategy == "roundrobin":
+        raise UnsupportedError(
+            f"{cluster.name} does not offer group_protocol='consumer' with partition_assignment_strategy={strategy!r}: "
+            "omit group_protocol"
+        )
+    if has_timeout:
+        log().warning(
+            "session_timeout_ms has no effect with the consumer protocol: the broker's "
+            "group.consumer.session.timeout.ms applies. Pass group_protocol='classic' to use it"
+        )
+    return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
+
+
+def _member_failure(error: KafkaError, what: str) -> KafkaliteError:
+    """Return the error for an event of the library. A fatal one has its cause only in its text."""
+    if error.code() != client_code("FATAL") and not error.fatal():
+        return failure(error, what)
+    kind = FencedMemberError if "instance" in error.str().lower() else ConfigError
+    return kind(f"{what}: {error.str()}")
+
+
+def _key_of_run(run: Fetched) -> PartitionKey:
+    return run.source.topic.name, run.partition
+
+
+def _names(keys: Iterable[PartitionKey]) -> list[model.TopicPartition]:
+    return sorted(model.TopicPartition(*key) for key in keys)

@@ -1,0 +1,258 @@
+"""The topics of any Kafka cluster, through its admin API.
+
+A topic's state is a `TopicState` like a store's, so records and settings are validated in the same way. Its `epoch` is
+the time of the lookup, in seconds.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from confluent_kafka import IsolationLevel, KafkaError, TopicCollection, TopicPartition
+from confluent_kafka.admin import (
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+    ResourceType,
+)
+
+from kafkalite import config
+from kafkalite.common.topic_state import TopicState
+from kafkalite.config import SETTINGS
+from kafkalite.errors import (
+    ConfigError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    StorePermissionError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
+from kafkalite.model import INTERNAL_TOPICS, SettingInfo
+from kafkalite.remote.connection import Connection
+from kafkalite.remote.failure import code_of, unsupported
+from kafkalite.remote.kafka.cluster import KafkaCluster, topic_id_of
+from kafkalite.remote.kafka.settings import describe_settings
+from kafkalite.remote.offsets import NO_RECORD
+from kafkalite.system import clock
+
+METADATA_SECONDS: Final = 300
+"""The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
+
+
+class TopicStates:
+    """One state for each topic, as an engine has: a producer keeps the order of records by this object."""
+
+    def __init__(self, max_age_seconds: float) -> None:
+        self._max_age_seconds = max_age_seconds
+        self._states: dict[str, TopicState] = {}
+
+    def keep(self, found: TopicState) -> TopicState:
+        """Update the known state of a topic that was just looked up, and return that."""
+        found.epoch = int(clock.monotonic())
+        known = self._states.get(found.name)
+        if known is None or known.topic_id != found.topic_id:
+            self._states[found.name] = known = found
+        for name in TopicState.__slots__:
+            setattr(known, name, getattr(found, name))
+        return known
+
+    def is_old(self, topic: TopicState) -> bool:
+        return clock.monotonic() - topic.epoch > self._max_age_seconds
+
+
+class KafkaTopics:
+    """The `Topics` of a Kafka cluster."""
+
+    def __init__(self, cluster: KafkaCluster, connection: Connection) -> None:
+        self._cluster = cluster
+        self._connection = connection
+        self._states = TopicStates(METADATA_SECONDS)
+
+    def names(self) -> list[str]:
+        """Return the sorted names of all topics except Kafka's internal ones."""
+        return sorted(self._cluster.metadata().topics.keys() - set(INTERNAL_TOPICS))
+
+    def get(self, name: str) -> TopicState:
+        return self._describe(name, needs_settings=False)
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        return dict(_same(topic, self._describe(topic.name, needs_settings=True)).settings)
+
+    def describe_settings(self, topic: TopicState) -> list[SettingInfo]:
+        _same(topic, self._describe(topic.name, needs_settings=True))
+        return describe_settings(self._cluster, self._connection, topic.name)
+
+    def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
+        resource = ConfigResource(ResourceType.TOPIC, name)
+        try:
+            found = self._cluster.ask(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
+        except UnknownTopicError as error:
+            raise UnknownTopicError(
+                f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
+            ) from error
+        try:
+            (entries,) = self._cluster.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
+        except StorePermissionError:  # this user may still be allowed to read and write
+            if needs_settings:
+                raise
+            entries = {}
+        value = {
+            "id": topic_id_of(found),
+            "created_ms": 0,
+            "logs": [[0, len(found.partitions)]],
+            "settings": known_settings("topic", {entry.name: entry.value for entry in entries.values()}),
+        }
+        return self._states.keep(TopicState(name, value, 0))
+
+    def current(self, topic: TopicState) -> TopicState:
+        return _same(topic, self.get(topic.name))
+
+    def recent(self, topic: TopicState) -> TopicState:
+        return self.current(topic) if self._states.is_old(topic) else topic
+
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        if settings.get("key_index"):
+            raise unsupported("key_index=", "use topic.items(), or keep the topic in a kafkalite store or server")
+        for name in config.TOPIC_EXTENSIONS.intersection(settings):
+            if settings[name] != SETTINGS["topic"][name].default:
+                raise unsupported(f"{name}=", "keep the topic in a kafkalite store or server")
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        """Create a topic, or return the one that another program has just created.
+
+        As in a store it has one partition, and keeps its records forever, unless the caller says otherwise.
+        """
+        configs = _kafka_configs({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
+        new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=configs)
+        admin = self._cluster.admin  # held until the response arrives
+        (future,) = admin.create_topics([new]).values()
+        try:
+            self._cluster.outcome(future, f"creating topic {name!r}")
+        except KafkaliteError as error:
+            if code_of(error) != KafkaError.TOPIC_ALREADY_EXISTS:
+                raise
+        return self._cluster.until(lambda: self.get(name), UnknownTopicError)
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        """Do nothing: a cluster's topic has its partitions when it is created."""
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        """Change settings, and increase the partition count. Raises the same errors as an engine."""
+        if partitions is not None:
+            self._cluster.outcomes(
+                self._cluster.admin.create_partitions([NewPartitions(topic.name, partitions)]),
+                f"altering {topic.name!r}",
+            )
+        if _kafka_configs(settings):
+            entries = [
+                ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+                for name, value in _kafka_configs(settings).items()
+            ]
+            resource = ConfigResource(ResourceType.TOPIC, topic.name, incremental_configs=entries)
+            self._cluster.outcomes(
+                self._cluster.admin.incremental_alter_configs([resource]), f"altering topic {topic.name!r}"
+            )
+        wanted, settings = partitions or 0, config.normalized(settings)
+
+        def check_altered() -> None:
+            now = self.current(topic)
+            if now.partition_count < wanted or any(now.settings[name] != value for name, value in settings.items()):
+                raise KafkaTimeoutError(
+                    f"{self._cluster.name}: topic {topic.name!r} does not show its new settings yet"
+                )
+
+        self._cluster.until(check_altered, KafkaTimeoutError)
+
+    def delete(self, name: str) -> None:
+        """Delete a topic; raises `UnknownTopicError`."""
+        self._cluster.outcomes(self._cluster.admin.delete_topics([name]), f"deleting topic {name!r}")
+        self._cluster.await_change(lambda: name not in self.names(), f"topic {name!r}")
+
+    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
+        """Remove the records before an offset, by partition."""
+        offsets = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
+        self._cluster.outcomes(self._cluster.admin.delete_records(offsets), f"deleting records of topic {topic.name!r}")
+
+    def _offsets(
+        self,
+        topic: TopicState,
+        partitions: Iterable[int],
+        wanted: OffsetSpec,
+        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
+    ) -> dict[int, int]:
+        request = {TopicPartition(topic.name, number): wanted for number in partitions}
+        if not request:
+            return {}
+        what = f"offsets of topic {topic.name!r}"
+
+        def look_up(seconds: float) -> dict[int, int]:
+            found = self._cluster.ask_once(
+                what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds
+            )
+            if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
+                raise KafkaTimeoutError(f"{self._cluster.name}: {what}: a partition has no leader")
+            return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
+
+        try:
+            return self._cluster.retried(look_up)
+        except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
+            self._cluster.ask(what, "describe_topics", TopicCollection([topic.name]))
+            return self._cluster.retried(look_up)
+
+    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)
+
+    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, IsolationLevel.READ_COMMITTED)
+
+    def _bounds(
+        self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
+    ) -> dict[int, tuple[int, int]]:
+        ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
+        starts = self._offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
+        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
+
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        return ()  # a cluster refuses delays
+
+    def scheduled_count(self, topic: TopicState) -> int:
+        return 0
+
+    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
+        """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
+        ends = self._offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
+        found = self._offsets(
+            topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)), IsolationLevel.READ_COMMITTED
+        )
+        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
+
+
+def _same(topic: TopicState, now: TopicState) -> TopicState:
+    if now.topic_id != topic.topic_id:
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
+    return now
+
+
+def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
+    """Convert topic settings to Kafka's names and values."""
+    return {
+        name.replace("_", "."): config.kafka_text(name, value)
+        for name, value in settings.items()
+        if name not in config.TOPIC_EXTENSIONS
+    }
+
+
+def known_settings(scope: config.Scope, entries: Mapping[str, str | None]) -> dict[str, Any]:
+    """Return the cluster's settings that a store also has, including values that a store would refuse."""
+    found: dict[str, Any] = {}
+    for name, row in SETTINGS[scope].items():
+        text = entries.get(name.replace("_", "."))
+        if text is None:
+            continue
+        try:
+            found[name] = row.check(text)
+        except ConfigError:
+            found[name] = text == "true" if row.type is bool else int(text) if row.type is int else text
+    return found

@@ -1,0 +1,1 @@
+"""What works only on a kafkalite server, through its extension APIs."""

@@ -1,0 +1,186 @@
+"""Topics and administration on a kafkalite server: the extension APIs, and Kafka's own where those are enough.
+
+A method of `Topics` or `Admin` that is not implemented here is sent to the server as it is (`extensions.call`).
+"""
+
+import contextlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from kafkalite.backend import Admin, Topics
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import StorePermissionError
+from kafkalite.model import Acl, GroupInfo
+from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection
+from kafkalite.remote.kafka.admin import KafkaAdmin
+from kafkalite.remote.kafka.topics import KafkaTopics, TopicStates
+from kafkalite.remote.native import extensions
+from kafkalite.remote.native.access import ServerAccess
+from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
+from kafkalite.stats import PartitionStats
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+METADATA_SECONDS: Final = 5.0
+"""The age at which a producer looks up a topic again. The server refuses keys that an old state has routed wrongly."""
+LEAVE_EPOCH: Final = -1
+LEAVE_SECONDS: Final = 1.0
+MAX_CHANGE_SECONDS: Final = 24 * 3600.0
+"""How long the server may work on a change that reads a whole topic."""
+
+
+def _forwarded(method: Callable[..., Any], connection: Connection) -> Callable[..., Any]:
+    return lambda *arguments, **keywords: extensions.call(connection, method, *arguments, keywords=keywords)
+
+
+class ServerTopics:
+    """The `Topics` of a kafkalite server."""
+
+    def __init__(self, connection: Connection, kafka: KafkaTopics) -> None:
+        self._connection = connection
+        self._states = TopicStates(METADATA_SECONDS)
+        self._kafka = kafka
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Topics, name), self._connection)
+
+    def get(self, name: str) -> TopicState:
+        return self._states.keep(extensions.call(self._connection, Topics.get, name))
+
+    def current(self, topic: TopicState) -> TopicState:
+        extensions.refresh(self._connection, topic).epoch = int(clock.monotonic())
+        return topic
+
+    def recent(self, topic: TopicState) -> TopicState:
+        return self.current(topic) if self._states.is_old(topic) else topic
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        return extensions.known_settings("topic", extensions.call(self._connection, Topics.settings, topic))
+
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        """The server supports every setting."""
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        return self._states.keep(extensions.call(self._connection, Topics.create, name, partitions, settings))
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        if topic.is_unchosen:
+            extensions.call(self._connection, Topics.choose_partitions, topic, partitions)
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        alter = partial(extensions.call, self._connection, Topics.alter, topic, settings, partitions)
+        if settings.get("key_index"):
+            self.current(topic)  # fails in time if the server is down
+            alter(timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS)
+        else:
+            alter(is_idempotent=partitions is None)
+
+    def delete(self, name: str) -> None:
+        self._kafka.delete(name)
+
+    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
+        self._kafka.delete_records(topic, before)
+
+    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, is_committed=False)
+
+    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
+        return self._bounds(topic, partitions, is_committed=True)
+
+    def _bounds(
+        self, topic: TopicState, partitions: Sequence[int], *, is_committed: bool
+    ) -> dict[int, tuple[int, int]]:
+        ends = list_offsets(self._connection, topic.name, partitions, LATEST, is_committed=is_committed)
+        starts = list_offsets(self._connection, topic.name, partitions, EARLIEST)
+        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
+
+    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
+        ends = list_offsets(self._connection, topic.name, partitions, LATEST)
+        found = list_offsets(self._connection, topic.name, partitions, max(0, timestamp_ms))
+        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
+
+
+class ServerAdmin:
+    """The `Admin` of a kafkalite server."""
+
+    def __init__(self, connection: Connection, kafka: KafkaAdmin) -> None:
+        self._connection = connection
+        self._kafka = kafka
+        self._settings: dict[str, Any] | None = None
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Admin, name), self._connection)
+
+    def cluster_id(self) -> str:
+        return self._kafka.cluster_id()
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        if may_block:
+            self._settings = extensions.known_settings("store", extensions.call(self._connection, Admin.settings))
+        if self._settings is None:
+            raise StorePermissionError(
+                "this user may not see the store's settings: allow DESCRIBE_CONFIGS on the CLUSTER"
+            )
+        return dict(self._settings)
+
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        extensions.call(self._connection, Admin.alter, settings)
+        self._connection.leader = None  # its limits may have changed
+        self._settings = self._settings and self._settings | dict(settings)
+
+    def flush(self, timeout: float | None) -> None:
+        extensions.call(self._connection, Admin.flush, None, timeout=timeout)
+
+    def ping(self) -> None:
+        self._kafka.ping()
+
+    def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
+        return extensions.call(self._connection, Admin.partition_stats, names, silence=DEFAULT_TIMEOUT)
+
+    def remote_access(self) -> ServerAccess:
+        return ServerAccess(self._connection)
+
+    # Groups
+
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        found = {one.group_id: one for one in extensions.call(self._connection, Admin.groups, group_ids)}
+        return [found[group_id] for group_id in group_ids or found]  # the server describes each group once
+
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        return self._kafka.group_settings(group_id)
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        self._kafka.alter_group(group_id, changes)
+
+    def renew_members(self, member_ids: Collection[str]) -> None:
+        self._kafka.renew_members(member_ids)
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        """Send the last heartbeat for each member. If that fails, its session times out."""
+        deadline = Deadline(LEAVE_SECONDS)
+        for member_id in member_ids:
+            request = ConsumerGroupHeartbeatRequest(group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH)
+            with contextlib.suppress(OSError), self._connection.link(deadline) as link:
+                link.call(CONSUMER_GROUP_HEARTBEAT, request, deadline)
+
+    # Users and ACLs
+
+    def users(self) -> list[str]:
+        return self._kafka.users()
+
+    def add_user(self, name: str, password: str) -> None:
+        self._kafka.add_user(name, password)
+
+    def delete_user(self, name: str) -> None:
+        self._kafka.delete_user(name)
+
+    def acls(self) -> list[Acl]:
+        return self._kafka.acls()
+
+    def add_acls(self, acls: Sequence[Acl]) -> None:
+        self._kafka.add_acls(acls)
+
+    def delete_acls(self, acls: Sequence[Acl]) -> None:
+        self._kafka.delete_acls(acls)

@@ -1,0 +1,73 @@
+"""Commits of a group's offsets by Kafka clients: each partition has its own outcome.
+
+Offsets are committed as embedded members commit them, without waiting for the flush: a lost commit only means that
+records are read again. Only a transaction waits.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kafkalite.common.operation import Append
+from kafkalite.errors import (
+    FencedMemberError,
+    GroupNotEmptyError,
+    KafkaliteError,
+    ProducerFencedError,
+    StaleMemberEpochError,
+    TransactionStateError,
+    UnknownTransactionalIdError,
+)
+from kafkalite.local.groups.group_log import Committed, offset_records
+from kafkalite.model import TopicPartition
+from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.storage import internal_logs
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal_logs import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
+
+MAX_METADATA: Final = 4096
+"""The maximum length of a committed offset's metadata, in characters."""
+
+Offsets = Mapping[TopicPartition, Committed]
+Write = Callable[[Snapshot, Offsets], list[Append]]
+Check = Callable[[Snapshot], None]
+"""Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit; called under WRITE."""
+
+
+def commit(
+    engine: Engine, group_id: str, offsets: Offsets, code: ErrorCode, check: Check, write: Write | None = None
+) -> dict[TopicPartition, ErrorCode]:
+    """Commit these offsets, unless `code` refuses them all; return a code for each.
+
+    `write` records them in a transaction. Its producer errors are raised.
+    """
+    codes = {
+        topic_partition: code or _refusal(engine, topic_partition, one) for topic_partition, one in offsets.items()
+    }
+    accepted = {topic_partition: one for topic_partition, one in offsets.items() if not codes[topic_partition]}
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        check(snapshot)
+        records = offset_records(snapshot, group_id, accepted)
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if write is None else write(snapshot, accepted)
+
+    try:
+        if accepted:
+            engine.decide(decide, waits=write is not None)
+    except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
+        raise
+    except StaleMemberEpochError:
+        codes |= dict.fromkeys(accepted, ErrorCode.STALE_MEMBER_EPOCH)
+    except (GroupNotEmptyError, FencedMemberError):
+        codes |= dict.fromkeys(accepted, ErrorCode.UNKNOWN_MEMBER_ID)
+    except KafkaliteError:
+        codes |= dict.fromkeys(accepted, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    return codes
+
+
+def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> ErrorCode:
+    try:
+        engine.topic(topic_partition.topic).log_id(topic_partition.partition)
+    except LookupError:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return ErrorCode.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else ErrorCode.NONE

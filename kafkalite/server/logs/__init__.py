@@ -1,0 +1,1 @@
+"""Reading and appending on behalf of clients: topics, partitions, producers and transactions."""

@@ -1,0 +1,470 @@
+"""Partitions as Kafka's clients see them: batches are appended and fetched as bytes, and searched by time.
+
+A request names many partitions, and each has its own outcome: a value, or a kafkalite error, whose `code` goes into the
+response. All batches of a request are appended in one transaction and flushed together. Only published records are
+returned, so a power failure cannot undo what a client has read.
+
+The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
+(`records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied once when
+it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are converted
+for clients (`records.conversion`). A batch is recompressed only if the topic's `compression_type` names another codec.
+
+Batches of transactions are appended as they arrive, and a marker later decides their outcome. They are fetched as in
+Kafka (KIP-98): a read_committed client gets the records before the last stable offset, and the response lists the
+aborted transactions, which the client skips.
+"""
+
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Final, NamedTuple, TypeVar
+
+from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Operation
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import (
+    CorruptRecordError,
+    InvalidRecordError,
+    KafkaliteError,
+    NotEnoughReplicasError,
+    NotLeaderError,
+    OffsetOutOfRangeError,
+    RecordTooLargeError,
+)
+from kafkalite.formats.records import envelope, kafka_v2
+from kafkalite.formats.records.conversion import ConvertedBatches
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS, TRANSACTIONAL, SealedBatch
+from kafkalite.formats.records.kafka_v2 import Budget, Checked
+from kafkalite.formats.records.limits import MAX_EXPANSION
+from kafkalite.formats.records.markers import Markers
+from kafkalite.local.read import log_reader
+from kafkalite.local.read.log_reader import LogReader
+from kafkalite.model import TopicPartition
+from kafkalite.server.error_code import RefusalError
+from kafkalite.server.logs import produce_rules
+from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
+from kafkalite.server.logs.transactions import ProducerOf, Transactions
+from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import clock
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+GREATEST_TIMESTAMP: Final = -3
+"""Kafka's special timestamps: the end, the start, and the record with the greatest timestamp."""
+NO_TIMESTAMP: Final = -1
+NO_OFFSET: Final = -1
+BASE_ENTRIES: Final = 200_000
+ENTRIES_PER_BYTE: Final = 4
+MAX_ENTRIES: Final = 8_000_000
+"""Records and headers of one Produce request: a base, more for each byte of its batches, and a ceiling."""
+BASE_DECOMPRESSED_BYTES: Final = 64 << 20
+DECOMPRESSED_PER_BYTE: Final = 100
+MAX_DECOMPRESSED_BYTES: Final = 1 << 30
+"""The same for its decompressed bytes."""
+QUICK_ENTRIES: Final = 5000
+QUICK_BYTES: Final = 256 * 1024
+"""The budget of `check_quickly`: a few milliseconds."""
+MAX_FETCHED_BATCHES: Final = 10_000
+"""Batches of one fetch. Tiny ones cost far more than their bytes."""
+MAX_READ_AHEADS: Final = 1000
+MAX_KEPT_MARKERS: Final = 200_000
+"""Limits on the transaction markers that are cached between fetches."""
+
+MAX_OFFSET: Final = 2**63 - 1
+
+T = TypeVar("T")
+
+
+class Produced(NamedTuple):
+    """A client's batch for a partition. Its bytes must not change until it is appended.
+
+    A batch of a transaction needs the producer's `transactional_id`. With `may_begin` the partition is added to the
+    transaction.
+    """
+
+    topic: TopicState
+    partition: int
+    batch: bytes | memoryview
+    transactional_id: str | None = None
+    may_begin: bool = False
+    principal: str = ""
+    checked: "tuple[SealedBatch, Checked] | KafkaliteError | None" = None
+    """Set by `check_all`."""
+    attempt: tuple[SealedBatch, Operation] | None = None
+    """What an append without waiting has begun. The operation may or may not be done."""
+
+    @property
+    def is_transactional(self) -> bool:
+        """Whether the batch, which may be invalid, claims to be part of a transaction."""
+        return len(self.batch) >= envelope.HEADER_SIZE and bool(self.batch[envelope.PREFIX_SIZE + 1] & TRANSACTIONAL)
+
+
+class WouldWaitError(Exception):
+    """An append with a timeout of 0 has not finished. Appending `batches` continues it, and repeats no record."""
+
+    def __init__(self, batches: Sequence[Produced]) -> None:
+        self.batches = batches
+
+
+class Appended(NamedTuple):
+    """Where a batch was appended, and its time if the topic's `message_timestamp_type` is LogAppendTime."""
+
+    base_offset: int
+    log_append_time_ms: int = NO_TIMESTAMP
+
+
+class Wanted(NamedTuple):
+    """A partition to fetch, with its first offset and byte limit. Batches that start at or after `end` are omitted."""
+
+    topic: TopicState
+    partition: int
+    offset: int
+    max_bytes: int
+    end: int = MAX_OFFSET
+
+
+class AbortedRange(NamedTuple):
+    """Batches of this producer are aborted, from an offset up to its next control batch."""
+
+    producer_id: int
+    first_offset: int
+
+
+class FetchedPartition(NamedTuple):
+    """The fetched batches, and the bounds of the partition. The first batch may begin before the requested offset.
+
+    `aborted` is only set by a fetch of committed records.
+    """
+
+    batches: Sequence[bytes | memoryview]
+    log_start_offset: int
+    high_watermark: int
+    last_stable_offset: int
+    aborted: Sequence[AbortedRange] = ()
+
+
+class ListedOffset(NamedTuple):
+    """A record's offset and timestamp, both -1 if there is none. A start and an end have no timestamp."""
+
+    offset: int
+    timestamp_ms: int = NO_TIMESTAMP
+
+
+class _Room(NamedTuple):
+    """The remaining budget of a fetch. The first batch of a response may exceed `max_bytes`."""
+
+    max_bytes: int
+    max_batches: int
+    is_first: bool
+
+
+class _ReadAheads:
+    """The markers that earlier fetches found beyond their last batch.
+
+    Without them, each fetch within a long transaction would read to its end again. A fetch removes them while in use.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._kept: list[tuple[int, Markers]] = []
+
+    def take(self, log_id: int, offset: int) -> Markers | None:
+        with self._lock:
+            for at, (kept_log_id, markers) in enumerate(self._kept):
+                if kept_log_id == log_id and markers.start <= offset < markers.end:
+                    return self._kept.pop(at)[1]
+        return None
+
+    def keep(self, log_id: int, markers: Markers) -> None:
+        with self._lock:
+            self._kept.append((log_id, markers))
+            count = sum(one.count for _, one in self._kept)
+            while len(self._kept) > MAX_READ_AHEADS or count > MAX_KEPT_MARKERS:
+                count -= self._kept.pop(0)[1].count
+
+
+class PartitionLogs:
+    """The partitions of a store. Thread-safe."""
+
+    def __init__(self, engine: Engine, on_damage: Callable[[], object] | None = None) -> None:
+        self._engine = engine
+        self._on_damage = on_damage
+        self._converted = ConvertedBatches()
+        self._read_aheads = _ReadAheads()
+        self.order = ProducerOrder()
+        self.transactions = Transactions(engine)
+
+    def append(
+        self, batches: Sequence[Produced], timeout: float | None = DEFAULT_TIMEOUT
+    ) -> list[Appended | KafkaliteError]:
+        """Append batches; return when they are as durable as the store promises, and visible.
+
+        If an idempotent producer sends a batch again, it is appended once, and keeps its first offset. With a
+        timeout of 0, this raises `WouldWaitError` if the commit does not succeed at once.
+        """
+        sealed = [one.attempt[0] if one.attempt else _outcome(_seal, one) for one in batches]
+        sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch, one.principal) for one in batches]
+        operations: dict[int, Operation] = {}
+        added: dict[ProducerOf, list[TopicPartition]] = {}
+        for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
+            is_next = sequence is None or self.order.receive(sequence)
+            if isinstance(batch, SealedBatch):
+                operations[number] = one.attempt[1] if one.attempt else self._operation(one, batch, added)
+                must_start_at_0 = one.may_begin and batch.fields[1] & TRANSACTIONAL  # its epoch is new (KIP-890)
+                operations[number].may_start_sequence = is_next and not (must_start_at_0 and batch.base_sequence)
+        failures: dict[int, KafkaliteError] = {}
+        try:
+            if operations:
+                self._engine.commit_all(list(operations.values()), timeout)
+        except KafkaliteError as error:
+            if timeout == 0:
+                attempts = {
+                    at: (batch, operations[at]) for at, batch in enumerate(sealed) if isinstance(batch, SealedBatch)
+                }
+                raise WouldWaitError(
+                    [one._replace(attempt=attempts.get(at)) for at, one in enumerate(batches)]
+                ) from error
+            is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # earlier outcomes stand
+            failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
+        outcomes = [
+            batch if isinstance(batch, KafkaliteError) else failures.get(number) or _appended(operations[number], batch)
+            for number, batch in enumerate(sealed)
+        ]
+        return list(map(self._in_order, sequenced, outcomes))
+
+    def append_requests(self, requests: Sequence[Sequence[Produced]]) -> list[list[Appended | KafkaliteError]]:
+        """Append the batches of several requests with a shared flush, and return the outcomes by request."""
+        outcomes = iter(self.append([batch for request in requests for batch in request]))
+        return [list(islice(outcomes, len(request))) for request in requests]
+
+    def log_start_offsets(self, batches: Iterable[Produced]) -> list[int]:
+        """Return the log start offset of each batch's partition, which must exist."""
+        log_ids = [one.topic.log_id(one.partition) for one in batches]
+        return self._engine.read(lambda snapshot: [snapshot.log_start_offset(log_id) for log_id in log_ids])
+
+    def _in_order(self, batch: Sequenced | None, outcome: Appended | KafkaliteError) -> Appended | KafkaliteError:
+        if batch is None:
+            return outcome
+        if isinstance(outcome, KafkaliteError):
+            return self.order.refused(batch, outcome)
+        self.order.appended(batch)
+        return outcome
+
+    def _operation(
+        self, produced: Produced, batch: SealedBatch, added: dict[ProducerOf, list[TopicPartition]]
+    ) -> Operation:
+        """Build a batch's operation. `added` collects the partitions that one commit adds to each transaction."""
+        topic, number, _, transactional_id, may_begin, *_ = produced
+        append = Append(topic.log_id(number), batch, topic)
+        if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
+            return Operation([append])
+        producer = ProducerOf(transactional_id, batch.producer_id, batch.producer_epoch)
+        topic_partition = TopicPartition(topic.name, number)
+        others = added.setdefault(producer, [])
+        if may_begin:
+            others.append(topic_partition)
+        return Operation(
+            decide=lambda at: self.transactions.batch(at, producer, topic_partition, append, may_begin, others)
+        )
+
+    def fetch(
+        self, wanted: Sequence[Wanted], max_bytes: int, *, reads_committed: bool = False
+    ) -> list[FetchedPartition | KafkaliteError]:
+        """Fetch batches from partitions in turn, up to `max_bytes` in total, but at least one batch.
+
+        With `reads_committed` a partition ends at its last stable offset, before the first transaction that is open.
+        """
+        outcomes: list[FetchedPartition | KafkaliteError] = []
+        size = count = 0
+        for one in wanted:
+            room = _Room(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
+            outcomes.append(_outcome(self._fetch, one, room, reads_committed))
+            if isinstance(outcomes[-1], FetchedPartition):
+                size += sum(map(len, outcomes[-1].batches))
+                count += len(outcomes[-1].batches)
+        return outcomes
+
+    def _fetch(self, wanted: Wanted, room: _Room, reads_committed: bool) -> FetchedPartition:
+        log_id = wanted.topic.log_id(wanted.partition)
+        found, rows = self._look_up(wanted, log_id, room, reads_committed)
+        batches: list[bytes | memoryview] = []
+        size = 0
+        for row in rows:
+            batch = log_reader.read_batch(self._engine, log_id, row)
+            if batch is not None:
+                converted = self._converted.get(row.position, batch)
+                size += len(converted)  # more than it has in the journal if it was compressed there
+                if size > room.max_bytes and (batches or not room.is_first):
+                    break
+                batches.append(converted)
+            elif batches:
+                break  # the next fetch begins here
+            elif row not in self._look_up(wanted, log_id, room, reads_committed)[1]:
+                return self._fetch(wanted, room, reads_committed)  # it was just removed
+            else:
+                name, number = wanted.topic.name, wanted.partition
+                if self._on_damage is not None:
+                    self._on_damage()
+                raise CorruptRecordError(
+                    f"topic {name!r}, partition {number}: the batch at offset {wanted.offset} is damaged. "
+                    f"`kafkalite check` locates the damage; fetch from {row.last_offset + 1} on, or restore a backup"
+                )
+        fetched = found._replace(batches=batches)
+        return self._committed(wanted, fetched) if reads_committed else fetched
+
+    def _committed(self, wanted: Wanted, fetched: FetchedPartition) -> FetchedPartition:
+        """Add the list of aborted transactions to a fetch.
+
+        If a marker is not published yet, or compaction has just removed it, the fetch ends before that transaction's
+        batches, even if the transaction's record says that it has ended.
+        """
+        reader: LogReader | None = None
+        aborted: list[AbortedRange] = []
+        aborting: set[int] = set()
+        for number, batch in enumerate(fetched.batches):
+            header = envelope.parse(batch)
+            producer_id, offset = header.producer_id, header.base_offset
+            if header.is_control:
+                aborting.discard(producer_id)
+            elif header.is_transactional and producer_id not in aborting:
+                if reader is None:
+                    reader = LogReader(self._engine, wanted.topic, wanted.partition, offset)
+                    reader.markers = self._read_aheads.take(reader.log_id, offset)
+                is_committed = reader.verdict(header)
+                if is_committed is None or not reader.is_undisturbed(header):
+                    return fetched._replace(
+                        batches=fetched.batches[:number], last_stable_offset=offset, aborted=aborted
+                    )
+                if not is_committed:
+                    aborting.add(producer_id)
+                    aborted.append(AbortedRange(producer_id, offset))
+        if reader is not None and reader.markers is not None and reader.markers.end > header.last_offset + 1:
+            self._read_aheads.keep(reader.log_id, reader.markers)
+        return fetched._replace(aborted=aborted)
+
+    def _look_up(
+        self, wanted: Wanted, log_id: int, room: _Room, reads_committed: bool
+    ) -> tuple[FetchedPartition, Sequence[BatchRow]]:
+        """Return the partition's bounds, and the next batches that fit: at least one for the first partition."""
+
+        def find(snapshot: Snapshot) -> tuple[FetchedPartition, list[BatchRow]]:
+            rows, size = list[BatchRow](), 0
+            snapshot.refresh(wanted.topic)
+            start = snapshot.log_start_offset(log_id)
+            end = snapshot.high_watermark(log_id)
+            if not start <= wanted.offset <= end:
+                raise OffsetOutOfRangeError(
+                    f"topic {wanted.topic.name!r}, partition {wanted.partition} has offsets {start} to {end}, not "
+                    f"{wanted.offset}"
+                )
+            stable_end = self.transactions.stable_end(snapshot, wanted.topic, wanted.partition, end)
+            visible_end = stable_end if reads_committed else end
+            for row in snapshot.batches(log_id, wanted.offset):
+                if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
+                    break
+                size += row.length
+                if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
+                    break
+                rows.append(row)
+            return FetchedPartition((), start, end, stable_end), rows
+
+        return self._engine.read(find)
+
+    def list_offset(
+        self, topic: TopicState, partition: int, timestamp_ms: int, *, reads_committed: bool = False
+    ) -> ListedOffset:
+        """Find the first record at or after a timestamp, or at `EARLIEST`, `LATEST` or `GREATEST_TIMESTAMP`.
+
+        With `reads_committed`, the partition ends at its last stable offset. Raises `UnknownTopicError` or
+        `UnknownPartitionError`.
+        """
+        engine = self._engine
+        start, end = log_reader.bounds(engine, topic, [partition])[partition]
+        if timestamp_ms == EARLIEST:
+            return ListedOffset(start)
+        if reads_committed:
+            end = engine.read(self.transactions.stable_end, topic, partition, end)
+        if timestamp_ms == LATEST:
+            return ListedOffset(end)
+        if timestamp_ms == GREATEST_TIMESTAMP:
+            timestamp_ms = engine.read(lambda snapshot: snapshot.max_timestamp(topic.log_id(partition), end))
+        offset, found_ms = log_reader.first_since(engine, topic, partition, timestamp_ms)
+        return ListedOffset(NO_OFFSET) if found_ms is None or offset >= end else ListedOffset(offset, found_ms)
+
+
+def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
+    """Return a call's result, or its error."""
+    try:
+        return call(*arguments)
+    except KafkaliteError as error:
+        error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
+        return error.with_traceback(None)
+
+
+def check_all(batches: Sequence[Produced]) -> list[Produced]:
+    """Check the records of one request's batches. This is the costly part of an append, and any thread can do it."""
+    budget = request_budget(sum(len(one.batch) for one in batches))
+    return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
+
+
+def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
+    """Like `check_all`, for the event loop. Return None if the batches are too large, or may be recompressed."""
+    if any(one.topic.settings["compression_type"] != "producer" for one in batches):
+        return None
+    budget = Budget(QUICK_ENTRIES, QUICK_BYTES)
+    found = [one._replace(checked=_outcome(_check, one, budget, QUICK_BYTES)) for one in batches]
+    return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
+
+
+def request_budget(size: int) -> Budget:
+    """Return the work allowed for validating a request whose batches have `size` bytes."""
+    return Budget(
+        min(BASE_ENTRIES + ENTRIES_PER_BYTE * size, MAX_ENTRIES),
+        min(BASE_DECOMPRESSED_BYTES + DECOMPRESSED_PER_BYTE * size, MAX_DECOMPRESSED_BYTES),
+    )
+
+
+def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[SealedBatch, Checked]:
+    topic, partition, batch, *_ = produced
+    topic.log_id(partition)  # raises UnknownPartitionError
+    produce_rules.check_size(topic, len(batch))
+    produce_rules.check_framing(batch)
+    sealed = envelope.from_client(batch)
+    checked = kafka_v2.check(sealed, min(MAX_EXPANSION * topic.max_record_bytes, max_bytes), budget)
+    if topic.is_compacted and not checked.have_keys:
+        raise produce_rules.missing_keys(topic, sealed)
+    return produce_rules.apply(topic, sealed, checked.max_timestamp), checked
+
+
+def _seal(produced: Produced) -> SealedBatch:
+    topic, checked = produced.topic, produced.checked or _check(produced, request_budget(len(produced.batch)))
+    if isinstance(checked, KafkaliteError):
+        raise checked
+    sealed, max_timestamp = checked[0], checked[1].max_timestamp
+    attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
+    if attributes & TRANSACTIONAL and produced.transactional_id is None:
+        raise RefusalError(REFUSALS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id")
+    if attributes & TRANSACTIONAL and sealed.producer_id < 0:
+        raise InvalidRecordError("a batch of a transaction needs a producer id")
+    if sealed.producer_id >= FIRST_RECEIPT_ID and not attributes & TRANSACTIONAL:
+        raise InvalidRecordError(f"the producer id {sealed.producer_id} is reserved: get one with InitProducerId")
+    derived = attributes
+    if topic.settings["message_timestamp_type"] == "LogAppendTime":
+        derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()
+    elif max_timestamp < 0:  # no record has a timestamp: as in Kafka, retention counts from the append
+        derived, max_timestamp = derived | NO_TIMESTAMPS, clock.now_ms()
+    if (derived, max_timestamp) == (attributes, sealed.max_timestamp):
+        return sealed
+    return envelope.seal(
+        sealed.payload, sealed.count, base_timestamp, max_timestamp, derived,
+        sealed.last_offset_delta, sealed.producer_id, sealed.producer_epoch, sealed.base_sequence, magic=sealed.magic,
+    )  # fmt: skip
+
+
+def _appended(operation: Operation, batch: SealedBatch) -> Appended | KafkaliteError:
+    if isinstance(operation.error, KafkaliteError):
+        return operation.error
+    has_our_time = batch.fields[1] & LOG_APPEND_TIME
+    return Appended(operation.offsets[0], batch.max_timestamp if has_our_time else NO_TIMESTAMP)

@@ -1,0 +1,275 @@
+"""Transactions of Kafka clients: events of the state machine, each in one commit.
+
+The state is in the index, and each step reads it there under WRITE. So nothing is lost with the server, and an embedded
+producer may fence a Kafka client, or be fenced. This process only remembers which ids may have an open transaction:
+only the server opens them.
+
+In the first version of the protocol a client adds partitions and groups to its transaction, then uses them. In the
+second one, KIP-890, it just uses them (`may_begin`), and every transaction has its own epoch.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from kafkalite.common.operation import Append, new_producer_id
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import (
+    ConfigError,
+    InvalidProducerEpochError,
+    InvalidRequestError,
+    KafkaliteError,
+    ProducerFencedError,
+    TransactionStateError,
+    UnknownTransactionalIdError,
+)
+from kafkalite.formats.codec.internal_records import TransactionLog, check_transactional_id
+from kafkalite.local.groups.group_log import Committed, TopicLookup
+from kafkalite.local.read.log_reader import ending_transactions
+from kafkalite.local.transactions.state_machine import (
+    Add,
+    Claim,
+    End,
+    Event,
+    Expire,
+    State,
+    TransactionalId,
+    refuse_fenced,
+)
+from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
+from kafkalite.log import Guard
+from kafkalite.model import TopicPartition
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal_logs import TRANSACTION_LOG
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import clock
+
+EventFor = Callable[[Snapshot], Event]
+
+
+class ProducerOf(NamedTuple):
+    """A producer that names its transactional id."""
+
+    transactional_id: str
+    producer_id: int
+    epoch: int
+
+
+class Transactions:
+    """The transactions of a served store. Thread-safe."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._guard = Guard("aborting a transaction after its timeout")
+        found = engine.read(
+            lambda snapshot: [one.name for one in transactional_ids(snapshot) if one.state is State.ONGOING]
+        )
+        self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
+        """The ids that may have an open transaction, with their last record, both raw and decoded."""
+        self._firsts: tuple[int, dict[TopicPartition, int]] = -1, {}
+        """An end offset of the transaction log, and where the first open transaction of each partition began then."""
+
+    def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
+        """Claim an id for a producer, which aborts the previous producer's transaction. See `state_machine.Claim`."""
+        _check_name(name)
+        return self._apply(name, lambda _: Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
+
+    def add_partitions(self, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> None:
+        """Add partitions, by log id. A power failure may undo this, but only along with everything after it."""
+        self._apply(producer.transactional_id, lambda found: _added(found, producer, logs), waits=False)
+
+    def add_group(self, producer: ProducerOf, group_id: str) -> None:
+        """Add a group, with the same durability as `add_partitions`."""
+        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: {}})
+        self._apply(producer.transactional_id, lambda _: event, waits=False)
+
+    def end(self, producer: ProducerOf, *, is_commit: bool, gets_epoch: bool) -> TransactionalId:
+        """Commit or abort a transaction, in one atomic commit; see `state_machine.End`."""
+        event = End(
+            producer.producer_id, producer.epoch, clock.now_ms(), is_commit, new_producer_id() if gets_epoch else -1
+        )
+        return self._apply(producer.transactional_id, lambda _: event)
+
+    def abort(self, producer_id: int, epoch: int, topic_partition: TopicPartition) -> None:
+        """Abort a producer's transaction if it includes this partition. Raises `InvalidProducerEpochError`."""
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            for one in self.open(snapshot):
+                if one.producer_id == producer_id and topic_partition in one.partitions:
+                    if epoch < one.epoch:
+                        raise InvalidProducerEpochError(
+                            f"the transaction of producer {producer_id} has epoch {one.epoch}, not {epoch}: describe "
+                            "the producer again"
+                        )
+                    return self._step(snapshot, one.name, Expire(clock.now_ms(), is_forced=True))[1]
+            return []
+
+        self._engine.decide(decide)
+
+    def _apply(self, name: str, event_for: EventFor, *, waits: bool = True) -> TransactionalId:
+        found: list[TransactionalId] = []
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            event = event_for(snapshot)
+            if isinstance(event, Add | End):
+                _check_name(name)
+                _refuse_stranger(read(snapshot, name), event.producer_id)
+            after, appends = self._step(snapshot, name, event)
+            found[:] = [after]
+            return appends
+
+        self._engine.decide(decide, waits=waits)
+        return found[0]
+
+    def _step(self, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
+        after, appends = step(self._engine, snapshot, name, event)
+        if after.state is State.ONGOING:
+            self._open.setdefault(name)
+        return after, appends
+
+    # Within the commits of others, under WRITE
+
+    def batch(
+        self,
+        snapshot: Snapshot,
+        producer: ProducerOf,
+        topic_partition: TopicPartition,
+        append: Append,
+        may_begin: bool,
+        others: Iterable[TopicPartition] = (),
+    ) -> list[Append]:
+        """Return a transactional batch's appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
+
+        `others` are the partitions of the producer's other batches in this commit. They are added together, because
+        each addition writes the whole transaction again.
+        """
+        name = producer.transactional_id
+        known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
+        _refuse_stranger(known, producer.producer_id)
+        try:
+            refuse_fenced(known, producer.producer_id, producer.epoch)
+        except ProducerFencedError as error:
+            raise InvalidProducerEpochError(str(error)) from error
+        if known.state is State.ONGOING and topic_partition in known.partitions:
+            return [append]
+        if not may_begin:
+            raise TransactionStateError(
+                f"topic {topic_partition.topic!r}, partition {topic_partition.partition}, is not part of a "
+                f"transaction of {producer.transactional_id!r}: add it first"
+            )
+        topics = TopicLookup(snapshot)
+        logs = {
+            other: topic.log_id(other.partition)
+            for other in others
+            if other not in known.partitions
+            and (topic := topics.named(other.topic)) is not None
+            and other.partition < topic.partition_count
+            and not topic.settings["key_index"]
+        }
+        event = _added(snapshot, producer, logs | {topic_partition: append.log_id})
+        return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
+
+    def offsets(
+        self,
+        snapshot: Snapshot,
+        producer: ProducerOf,
+        group_id: str,
+        offsets: Mapping[TopicPartition, Committed],
+        may_begin: bool,
+    ) -> list[Append]:
+        """Return the appends for transactional offsets. Raises `ProducerFencedError`, `TransactionStateError`."""
+        known = read(snapshot, producer.transactional_id)
+        _refuse_stranger(known, producer.producer_id)
+        refuse_fenced(known, producer.producer_id, producer.epoch)
+        if not may_begin and group_id not in known.offsets:
+            raise TransactionStateError(
+                f"group {group_id!r} is not part of a transaction of {producer.transactional_id!r}: add it first"
+            )
+        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: offsets})
+        return self._step(snapshot, producer.transactional_id, event)[1]
+
+    # Open transactions
+
+    def open(self, snapshot: Snapshot) -> Iterator[TransactionalId]:
+        """Yield the ids that have an open transaction."""
+        for name in tuple(self._open):
+            state = self._cached_state(snapshot, name)
+            if state is not None and state.state is State.ONGOING:
+                yield state
+
+    def _cached_state(self, snapshot: Snapshot, name: str) -> TransactionalId | None:
+        """Return the state of an id that may have an open transaction. It is decoded only if it has changed."""
+        key, known = TransactionLog.key_of(transactional_id=name), self._open.get(name)
+        raw = snapshot.state(TRANSACTION_LOG, key)
+        if raw is None:
+            return None
+        if known is None or known[0] != raw:
+            known = self._open[name] = raw, decoded(key, raw)
+        return known[1]
+
+    def stable_end(self, snapshot: Snapshot, topic: TopicState, partition: int, end: int) -> int:
+        """Return the last stable offset of a partition whose high watermark is `end`."""
+        version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._firsts
+        if version != known:
+            firsts = {}
+            for one in self.open(snapshot):
+                for added, offset in one.partitions.items():
+                    firsts[added] = min(offset, firsts.get(added, offset))
+            self._firsts = version, firsts
+        for _, begin in ending_transactions(self._engine, snapshot, topic, [partition]) if version else ():
+            end = min(end, begin)
+        return min(end, firsts.get(TopicPartition(topic.name, partition), end))
+
+    def unstable(self, group_id: str) -> set[TopicPartition]:
+        """Return the partitions whose offsets an open transaction may change."""
+        return self._engine.read(
+            lambda snapshot: {
+                topic_partition for one in self.open(snapshot) for topic_partition in one.offsets.get(group_id, ())
+            }
+        )
+
+    def tick(self) -> None:
+        """Abort timed-out transactions, and forget ids without an open one. Called a few times per second."""
+        if not self._open:
+            return
+        now_ms = clock.now_ms()
+        found = self._engine.read(lambda snapshot: {one.name: one.next_deadline() for one in self.open(snapshot)})
+        for name, deadline_ms in found.items():
+            if deadline_ms is not None and deadline_ms <= now_ms:
+                with self._guard:
+                    try:
+                        self._apply(name, lambda _: Expire(now_ms))
+                    except KafkaliteError as error:
+                        if error.retriable:  # the others would fail as well; the next tick tries again
+                            return
+                        raise
+        if len(found) < len(self._open):
+            with contextlib.suppress(KafkaliteError):  # as above
+                self._engine.decide(self._forget, waits=False)
+
+    def _forget(self, snapshot: Snapshot) -> list[Append]:
+        """Forget ids without an open transaction. This runs under WRITE, so that no other thread can open one."""
+        open_names = {one.name for one in self.open(snapshot)}
+        for name in self._open.keys() - open_names:
+            del self._open[name]
+        return []
+
+
+def _check_name(name: str) -> None:
+    try:
+        check_transactional_id(name)
+    except ConfigError as error:
+        raise InvalidRequestError(str(error)) from error
+
+
+def _refuse_stranger(known: TransactionalId, producer_id: int) -> None:
+    """Raise `UnknownTransactionalIdError` for a producer id that the transactional id never had, or has forgotten."""
+    if known.producer_id >= 0 and producer_id not in (known.producer_id, known.previous_producer_id):
+        raise UnknownTransactionalIdError(
+            f"transactional_id={known.name!r} has producer id {known.producer_id}, not {producer_id}: claim it again"
+        )
+
+
+def _added(snapshot: Snapshot, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:
+    begins = {topic_partition: snapshot.log_end_offset(log_id) for topic_partition, log_id in logs.items()}
+    return Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)

@@ -1,0 +1,173 @@
+"""The authorizer: applies the store's ACLs to Kafka clients, as Kafka's StandardAuthorizer does.
+
+Initially every client may do everything. Once there is an ACL, a client may do only what an ACL allows (see
+`storage.access.acls`). DENY takes precedence over ALLOW. The users in `super_users` may always do everything.
+
+Persistent queries run with the rights of their runner, so whoever can write their definitions can read and write every
+topic. WRITE on that topic therefore also needs ALTER on the cluster, with which a user could grant that anyway.
+
+An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its epoch,
+which the server compares with that of its cached rules. It reloads the ACLs only if they changed.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
+from functools import lru_cache
+from itertools import chain
+from typing import Final, NamedTuple
+
+from kafkalite.common.acls import ANY, CLUSTER, address_of, has_name
+from kafkalite.errors import ConfigError
+from kafkalite.model import Acl, AclOperation, ResourceType
+from kafkalite.storage.access.acls import read_acls, restriction
+from kafkalite.storage.access.quotas import Quotas, read_quotas
+from kafkalite.storage.access.users import first_credentials
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
+
+IMPLIED_BY: Final[Mapping[AclOperation, Sequence[AclOperation]]] = {
+    "DESCRIBE": ("READ", "WRITE", "DELETE", "ALTER"),
+    "DESCRIBE_CONFIGS": ("ALTER_CONFIGS",),
+}
+"""The operations whose permission implies another one. ALL implies every operation."""
+QUERIES_TOPIC: Final = "_sql"
+EVERYONE: Final = "User:*"
+MAX_CACHED_DECISIONS: Final = 10_000
+"""The number of decisions that are cached until the next change."""
+MAX_CACHED_NAME_LENGTH: Final = 249
+"""The maximum topic name length. Decisions about longer names are not cached, because a client could exhaust memory."""
+
+
+class ClientIdentity(NamedTuple):
+    """A client's identity: its principal (`User:` and a name) and its IP address."""
+
+    principal: str
+    host: str
+
+    @property
+    def user(self) -> str:
+        """The user's name."""
+        return self.principal.removeprefix("User:")
+
+
+class Rules:
+    """The ACLs and quotas of one epoch. If `acls` is None, everything is allowed."""
+
+    def __init__(
+        self, epoch: int, acls: Iterable[Acl] | None, super_users: Iterable[str] = (), restriction: bytes | None = b""
+    ) -> None:
+        self.epoch = epoch
+        self.quotas: Quotas = {}
+        self.is_open = acls is None
+        self.restriction = restriction
+        """The store's restriction when its ACLs were read; see `storage.access.acls`."""
+        self._acls: defaultdict[str, list[Acl]] = defaultdict(list)  # by principal: a store may have very many
+        for acl in acls or ():
+            self._acls[acl.principal].append(acl._replace(host=address_of(acl.host) or acl.host))
+        self._super_users = frozenset(super_users)
+        self._cached_allows = lru_cache(MAX_CACHED_DECISIONS)(self._allows)
+
+    @property
+    def remembered(self) -> int:
+        """The number of cached decisions."""
+        return self._cached_allows.cache_info().currsize
+
+    def at(self, epoch: int, quotas: Quotas) -> "Rules":
+        """Return the same ACLs at a later epoch."""
+        found = copy(self)
+        found.epoch, found.quotas = epoch, quotas
+        return found
+
+    def allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
+        """Return whether a client may perform an operation on a resource."""
+        found = self._cached_allows if len(name) <= MAX_CACHED_NAME_LENGTH else self._allows
+        return found(client, operation, kind, name)
+
+    def allows_some(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> bool:
+        """Return whether the client may be allowed this operation on some resource of this type."""
+        if self.is_open or client.principal in self._super_users:
+            return True
+        found = self._applicable(client, operation, kind)
+        denials = [acl for acl in found if acl.permission == "DENY"]
+        return any(acl.permission == "ALLOW" and not any(_covers(denial, acl) for denial in denials) for acl in found)
+
+    def _allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
+        if self.is_open or client.principal in self._super_users:
+            return True
+        if needs_administrator(operation, kind, name) and not self._allows(client, "ALTER", "CLUSTER", CLUSTER):
+            return False
+        return {acl.permission for acl in self._applicable(client, operation, kind) if has_name(acl, name)} == {"ALLOW"}
+
+    def _applicable(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> list[Acl]:
+        """Return the ACLs that apply to this client, operation and resource type, for any name."""
+        acls = chain.from_iterable(self._acls.get(principal, ()) for principal in (client.principal, EVERYONE))
+        return [acl for acl in acls if acl.resource_type == kind and _applies_to(acl, client, operation)]
+
+
+class Authorizer:
+    """A server's cached rules. Thread-safe."""
+
+    def __init__(self, engine: Engine, super_users: str) -> None:
+        self._engine = engine
+        self._super_users = parse_super_users(super_users)
+        self.had_users = False
+        """Whether the store had a user at any call of `rules`. Deleting the last one does not open a running server."""
+        self.known = Rules(-1, None)
+        """The most recently loaded rules."""
+        self.rules()  # load them before any client is waiting
+
+    def rules(self, epoch: int | None = None) -> Rules:
+        """Return the current rules. Pass the catalog's epoch if it was just read, which saves a lookup."""
+        if epoch is None:
+            epoch = self._engine.positions().catalog
+        known = self.known  # another thread may replace it, even with an older one
+        if epoch != known.epoch:
+            known = self.known = self._engine.read(lambda snapshot: self._reload(snapshot, known))
+        return known
+
+    def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
+        epoch, now = snapshot.positions.catalog, restriction(snapshot)
+        if first_credentials(snapshot, 1):
+            self.had_users = True
+        if now != known.restriction:
+            known = Rules(epoch, None if now is None else read_acls(snapshot), self._super_users, now)
+        return known.at(epoch, read_quotas(snapshot))
+
+    def requires_login(self) -> bool:
+        """Return whether peers must log in. That is true once any process has committed the first user."""
+        if not self.had_users:
+            self.rules()
+        return self.had_users
+
+    def locks_out(self, client: ClientIdentity, acls: Iterable[Acl]) -> bool:
+        """Return whether these would be the first ACLs, and would prevent the client from changing them."""
+        if not self.rules().is_open:
+            return False
+        return not Rules(-1, acls, self._super_users).allows(client, "ALTER", "CLUSTER", CLUSTER)
+
+
+def needs_administrator(operation: AclOperation, kind: ResourceType, name: str) -> bool:
+    """Return whether an operation needs ALTER on the cluster in addition to its own ACL."""
+    return name == QUERIES_TOPIC and (operation, kind) == ("WRITE", "TOPIC")
+
+
+def parse_super_users(super_users: str) -> list[str]:
+    """Return the principals in Kafka's `super.users`. Raises `ConfigError`."""
+    names = [name.strip() for name in super_users.split(";") if name.strip()]
+    for name in names:
+        if not name.startswith("User:"):
+            raise ConfigError(f"super_users={super_users!r} is not valid: write {f'User:{name}'!r} for {name!r}")
+    return names
+
+
+def _applies_to(acl: Acl, client: ClientIdentity, operation: AclOperation) -> bool:
+    implied_by = IMPLIED_BY.get(operation, ()) if acl.permission == "ALLOW" else ()
+    return acl.host in (client.host, ANY) and (acl.operation in (operation, "ALL") or acl.operation in implied_by)
+
+
+def _covers(denial: Acl, acl: Acl) -> bool:
+    """Return whether a DENY entry covers every name that another ACL matches."""
+    if denial.pattern_type == "LITERAL":
+        return denial.resource_name == ANY or (denial.resource_name, "LITERAL") == (acl.resource_name, acl.pattern_type)
+    return acl.resource_name != ANY and acl.resource_name.startswith(denial.resource_name)

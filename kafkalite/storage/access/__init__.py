@@ -1,0 +1,1 @@
+"""What a served store keeps about its clients: users, ACLs and quotas."""

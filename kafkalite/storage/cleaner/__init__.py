@@ -1,0 +1,1 @@
+"""Retention and compaction, and freeing the disk space of removed records."""

@@ -1,0 +1,281 @@
+"""The cleaner: removes records that topics need not keep, and frees disk space.
+
+A cleaning has five steps. It can be stopped after any write; the next cleaning continues.
+
+    1  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
+                   (`retention`). Removes the groups that have been unused for `offsets_retention_minutes`
+    2  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
+    3  rows        deletes the index rows of removed batches, a few in each transaction
+    4  segments    moves live batches out of segments that are mostly dead, and frees the dead ones (`segment_space`)
+    5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
+                   transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
+
+`storage.cleaner.scheduler` decides when a regular cleaning is due. A failure is logged, and affects neither other
+partitions nor later cleanings.
+
+In a replicated store the leader's cleaner appends. The followers receive its records, and free their own space.
+
+CLEANER allows one cleaning at a time, and none while a process reads the whole journal (`check`, `backup`). WRITE is
+held for one small transaction at a time.
+"""
+
+import contextlib
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from kafkalite.errors import (
+    ClosedError,
+    CorruptRecordError,
+    KafkaliteError,
+    RecordTooLargeError,
+    StoreBusyError,
+    StoreFullError,
+    UnsupportedError,
+)
+from kafkalite.formats.codec.internal_records import OffsetCommit, decode
+from kafkalite.log import log
+from kafkalite.model import Progress
+from kafkalite.storage import internal_logs
+from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.cleaner import compaction, published
+from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
+from kafkalite.storage.cleaner.retention import (
+    apply_retention,
+    cleanable_topics,
+)
+from kafkalite.storage.cleaner.segment_space import delete_rows, free_segments
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import index
+from kafkalite.system import background, clock, lifecycle
+from kafkalite.system.locks import CleanerLock
+
+THREAD: Final = "kafkalite-cleaner"
+LATER_SECONDS: Final = 10.0
+"""Seconds until a requested cleaning is tried again."""
+REST: Final = 9
+"""A cleaning that is not yet due waits at least this many times the duration of the last one."""
+MAX_INLINE_ROWS: Final = 100_000
+"""Maximum number of index rows to process while a caller waits: a few tenths of a second."""
+
+
+# A store
+
+
+class CompactReport(NamedTuple):
+    """The result of a cleaning.
+
+    Attributes:
+        superseded: The number of records removed by compaction.
+        freed_bytes: The total size in bytes of the freed segments.
+        problems: The partitions that were not cleaned completely, for example because a batch was unreadable.
+        expired: The number of records removed by retention.
+    """
+
+    superseded: int = 0
+    freed_bytes: int = 0
+    problems: Sequence[str] = ()
+    expired: int = 0
+
+
+class Cleaner:
+    """Cleans one store. One per engine: see `schedule.cleaner_of`."""
+
+    def __init__(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
+        self._engine = weakref.ref(engine)
+        self._expire_groups = expire_groups
+        self.has_deferred = False
+        """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
+        self._warned: set[tuple[str, str]] = set()
+        self._was_blocked = False
+        self._rests_until = 0.0
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        """Start without tasks and a thread. A forked child does not have its parent's."""
+        self._thread = background.BackgroundThread(THREAD)
+        self._is_owed = False
+        """Whether the space of removed records is still to be freed."""
+
+    # Scheduling
+
+    def start(self, then: Callable[[], object]) -> None:
+        """Clean in the cleaner's own thread, then call `then` there."""
+        self._thread.after(0, self._run_once)
+        self._thread.after(0, then)
+
+    def clean_for_space(self) -> None:
+        """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
+        if clock.monotonic() >= self._rests_until:
+            self._thread.after(0, self._run_if_any_expires)
+
+    def _run_if_any_expires(self) -> None:
+        """Clean only if some topic expires records; otherwise the gain does not justify slowing down appends."""
+        engine = self._engine()
+        with contextlib.suppress(ClosedError, StoreBusyError):
+            # Under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
+            if engine is not None and engine.locks.write.holding(
+                DEFAULT_TIMEOUT, lambda: any(cleanable_topics(engine))
+            ):
+                self._run_once()
+
+    def free_space(self) -> None:
+        """Free the space of records that were just removed.
+
+        The space is freed later if another process cleans, the disk is full, or there are many batches to process. At
+        the latest, closing the store waits for it: no other process may ever clean this store.
+        """
+        engine = self._engine()
+        if engine is None:
+            return
+        if engine.index.row_count() > MAX_INLINE_ROWS:
+            self._defer(0)
+            return
+        try:
+            with CleanerLock(engine.here().file, shared=False, timeout=0):
+                self._free(engine)
+        except (KafkaliteError, OSError):  # the caller's records are removed in any case
+            self._defer(LATER_SECONDS)
+
+    def clean_now(self) -> None:
+        """Clean in this thread, after a cleaning in progress. Errors are logged."""
+        self._is_owed = True
+        self.catch_up()
+
+    def _defer(self, seconds: float) -> None:
+        """Clean later, or before the store is closed."""
+        self._is_owed = True
+        self.has_deferred = True
+        self._thread.after(seconds, self._run_once)
+
+    def catch_up(self) -> None:
+        """Wait for a cleaning in progress, and run a deferred one."""
+        self._thread.finish(None)
+        if self._is_owed:
+            self._run_once()
+
+    def _run_once(self) -> None:
+        """Clean, unless another process does. No caller waits for it, so errors are logged."""
+        engine = self._engine()
+        if engine is None or not engine.is_open:
+            return
+        started = clock.monotonic()
+        try:
+            self.clean(timeout=0)
+        except (StoreBusyError, ClosedError):
+            pass
+        except (KafkaliteError, OSError) as error:
+            log().warning("%s could not be cleaned: %s", engine.place.path, str(error))
+        except Exception:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned again)
+            log().exception("%s could not be cleaned", engine.place.path)
+        finally:
+            ended = clock.monotonic()
+            self._rests_until = ended + REST * (ended - started)
+
+    # The steps
+
+    def clean(
+        self, timeout: float = DEFAULT_TIMEOUT, *, is_asked: bool = False, progress: Progress | None = None
+    ) -> CompactReport:
+        """Remove records that topics need not keep, and free their space; forget idle producers.
+
+        With `is_asked`, also compact logs with few new records. Raises `StoreBusyError` if another process cleans, or
+        reads the whole journal, until the timeout.
+        """
+        engine = self._engine()
+        if engine is None:
+            return CompactReport()
+        engine.use()
+        with CleanerLock(engine.here().file, shared=False, timeout=timeout):
+            self._is_owed = False
+            started_ms, report = clock.now_ms(), CompactReport()
+            try:
+                if not engine.is_following:
+                    report = self._remove(engine, is_asked, progress)
+            except StoreFullError:  # free what was removed so far, which may make room for the rest
+                self._free(engine)
+                raise
+            freed = self._free(engine)
+            expire_producers(engine)
+            with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
+                engine.locks.write.holding(DEFAULT_TIMEOUT, _record_cleaning, engine, started_ms)
+        return report._replace(freed_bytes=freed)
+
+    def _free(self, engine: Engine) -> int:
+        """Free the rows and segments of removed records; return the freed bytes."""
+        delete_rows(engine)
+        space, path = free_segments(engine), engine.place.path
+        if space.blocked:
+            self._defer(LATER_SECONDS)
+            if self._was_blocked:
+                self._warn_once(f"{path} is mapped by another process, so its disk space is freed only after that ends")
+        self._was_blocked = bool(space.blocked)
+        if space.kept:
+            self._warn_once(
+                f"the file system of {path} cannot punch holes, so removed records stay in the file, and retention "
+                "does not bound its disk use: use a directory store, or close the store and run `kafkalite vacuum`"
+            )
+        return space.freed
+
+    def _warn_once(self, text: str) -> None:
+        if (text, "") not in self._warned:
+            self._warned.add((text, ""))
+            log().warning("%s", text)
+
+    def _remove(self, engine: Engine, is_asked: bool, progress: Progress | None) -> CompactReport:
+        """Run the steps that append to the journal."""
+        topics, problems = list(cleanable_topics(engine)), list[str]()
+        removed, old, superseded = dict[str, Mapping[int, int]](), 0, 0
+        for topic in topics:
+            with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
+                removed[topic.name], count = apply_retention(engine, topic)
+                old += count
+        if old:
+            self._warn(engine, removed)
+        with self._isolated("unused groups and transactional ids are not removed", problems):
+            self._expire_groups(engine)
+            expire_transactional_ids(engine)
+        logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
+        for done, (topic, number, log_id) in enumerate(logs):
+            if progress is not None:
+                progress(done, len(logs))
+            with self._isolated(f"topic {topic.name!r}, partition {number} is not compacted further", problems):
+                superseded += compaction.compact(engine, log_id, topic.settings, is_asked=is_asked)
+        if progress is not None:
+            progress(len(logs), len(logs))
+        return CompactReport(superseded, 0, tuple(problems), old)
+
+    @contextlib.contextmanager
+    def _isolated(self, consequence: str, problems: list[str]) -> Iterator[None]:
+        """Report the failure of one part of a cleaning, and log it once. Failures of the whole store are raised."""
+        try:
+            yield
+        except Exception as error:
+            is_bug = not isinstance(error, (KafkaliteError, OSError))
+            if not is_bug and not isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError)):
+                raise
+            problems.append(f"{consequence}: {error}")
+            if (consequence, "") not in self._warned:
+                self._warned.add((consequence, ""))
+                log().warning("%s", problems[-1], exc_info=is_bug)
+
+    def _warn(self, engine: Engine, removed: Mapping[str, Mapping[int, int]]) -> None:
+        """Log the groups that had not read removed records. `removed` has the partitions' new starts by topic."""
+        prefix = internal_logs.state_key(internal_logs.OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2))
+        for key, value in published.table(engine, prefix):
+            found = decode(internal_logs.OFFSETS_LOG, key[2:], value)
+            if not isinstance(found, OffsetCommit) or (found.topic, found.group_id) in self._warned:
+                continue
+            start = removed.get(found.topic, {}).get(found.partition, 0)
+            if 0 <= found.offset < start:
+                self._warned.add((found.topic, found.group_id))
+                log().warning(
+                    "group %r had not read all records that retention removed from topic %r (partition %d, offsets "
+                    "%d to %d): it continues according to auto_offset_reset; increase retention_ms or retention_bytes",
+                    found.group_id, found.topic, found.partition, found.offset, start - 1,
+                )  # fmt: skip
+
+
+def _record_cleaning(engine: Engine, time_ms: int) -> None:
+    engine.index.write(index.set_cleaned, CATALOG_LOG, index.Cleaned(time_ms=time_ms))

@@ -1,0 +1,435 @@
+"""Compaction: keep only the latest record of each key, at its offset.
+
+A log is read twice. The first pass begins where the last compaction ended: `Latest` learns the offset of each key's
+latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
+consecutive batches into one batch, the *copy*. The copy is appended at the journal's end, and replaces the batches that
+it was made of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a
+reader finds either the batches or their copy. Copies are made in log order. So the latest record of each key
+exists wherever the cleaner is stopped.
+
+tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
+                in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
+                then all older records of its key are gone.
+transactions    Compaction ends before the first open transaction. Before that, committed records become plain
+                ones. Aborted records and control batches are removed.
+producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
+                the index knows what the producer sent last.
+sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
+                `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`cleaner.expired`).
+null keys       Records without a key, from before the topic was compacted, stay.
+undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
+
+`Latest` and `compacted` do not use the disk.
+
+A copy keeps the maximum timestamp of the batches that it replaces, even if that record is gone, so that the running
+maximums in later rows stay correct. Because of copies, positions in a log do not always increase with its offsets.
+"""
+
+import contextlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import chain, compress, takewhile
+from typing import Any, Final, NamedTuple
+
+from kafkalite.config import KIB, MIB
+from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
+from kafkalite.formats.records import batch, compression, control, native
+from kafkalite.formats.records.envelope import (
+    DELETE_HORIZON,
+    HEADER_SIZE,
+    LOG_APPEND_TIME,
+    MAX_BATCH_RECORDS,
+    Envelope,
+    SealedBatch,
+    parse,
+    seal,
+)
+from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP
+from kafkalite.formats.records.native import Columns
+from kafkalite.storage.cleaner import published
+from kafkalite.storage.commit import Copy, Relocation
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.system import clock
+
+KEYS_BYTES: Final = 128 * MIB
+"""Approximate memory for the keys of one compaction. A log with more keys is compacted in several."""
+KEY_OVERHEAD: Final = 130
+COPY_BYTES: Final = 256 * KIB
+"""The maximum uncompressed size of joined batches, and the approximate size of one commit of copies."""
+RECORD_OVERHEAD: Final = 32
+HEADER_OVERHEAD: Final = 11
+"""The maximum overhead in bytes of a record, and of a header, in either batch format."""
+ROWS_PER_STEP: Final = 1000
+"""Maximum number of batches that one commit replaces: for each it deletes a row."""
+LARGE_BYTES: Final = COPY_BYTES // 4
+"""An unchanged batch of this size is not rewritten just to be joined to its neighbors."""
+NO_PRODUCER: Final = (-1, -1, -1)
+MAX_SPAN: Final = 2**31 - 1
+NO_COLUMNS: Final = Columns((), (), (), (), ())
+
+
+class Batch(NamedTuple):
+    """A batch of a log, and its position."""
+
+    row: BatchRow
+    envelope: Envelope
+    payload: memoryview | bytes
+
+    def columns(self) -> Columns:
+        return batch.columns(self.envelope, self.payload)
+
+
+class Latest:
+    """The offset of each key's latest record. Batches are added in the order of their log."""
+
+    def __init__(self) -> None:
+        self.offsets: dict[bytes | None, int] = {}
+        self.aborted: set[int] = set()
+        """Base offsets of batches whose transaction was aborted."""
+        self.size = 0
+        """Approximate memory of the keys."""
+        self._undecided: dict[int, list[tuple[int, Columns]]] = {}
+
+    def add(self, one: Batch) -> None:
+        envelope = one.envelope
+        if envelope.is_control:
+            self._decide(envelope.producer_id, control.decode(envelope, one.payload).type)
+        elif envelope.is_transactional:
+            keys = one.columns()._replace(timestamps_ms=(), values=(), headers=())
+            self._undecided.setdefault(envelope.producer_id, []).append((envelope.base_offset, keys))
+        elif envelope.count:
+            with contextlib.suppress(CorruptRecordError):
+                self._take(one.columns())
+
+    def _take(self, columns: Columns) -> None:
+        before = len(self.offsets)
+        self.offsets.update(zip(columns.keys, columns.offsets, strict=True))
+        self.offsets.pop(None, None)
+        grown = len(self.offsets) - before
+        if grown > 0:
+            mean = sum(map(len, filter(None, columns.keys))) // len(columns.keys)
+            self.size += grown * (KEY_OVERHEAD + mean)
+
+    def _decide(self, producer_id: int, kind: int) -> None:
+        """Apply a control batch: it commits or aborts what its producer sent before."""
+        for base_offset, columns in self._undecided.pop(producer_id, ()):
+            if kind == control.COMMIT:
+                kept = [self.offsets.get(key, -1) < offset for key, offset in _keyed(columns)]
+                self._take(_picked(columns, kept))
+            else:
+                self.aborted.add(base_offset)
+
+    def decide_as(self, known: "Latest") -> None:
+        """Resolve the batches whose markers come after the added batches, using the outcomes in `known`."""
+        for producer_id, batches in list(self._undecided.items()):
+            self._decide(producer_id, control.ABORT if batches[0][0] in known.aborted else control.COMMIT)
+
+    def first_undecided(self) -> int | None:
+        """Return the offset at which the first undecided transaction begins."""
+        return min((batches[0][0] for batches in self._undecided.values()), default=None)
+
+
+def _keyed(columns: Columns) -> Iterable[tuple[bytes | None, int]]:
+    return zip(columns.keys, columns.offsets, strict=True)
+
+
+def _picked(columns: Columns, kept: Sequence[bool]) -> Columns:
+    if all(kept):
+        return columns
+    offsets, timestamps, keys, values, headers = columns
+    return Columns(
+        list(compress(offsets, kept)),
+        list(compress(timestamps, kept)),
+        list(compress(keys, kept)),
+        list(compress(values, kept)),
+        list(compress(headers, kept)),
+    )
+
+
+class Rest(NamedTuple):
+    """The part of a batch that survives compaction."""
+
+    row: BatchRow
+    envelope: Envelope
+    columns: Columns
+    is_changed: bool
+    horizon_ms: int | None
+    """When its tombstones may be removed; None if it has none."""
+    is_separate: bool
+    """Whether it is not joined to others: one of a producer's last batches, or one that cannot be decoded."""
+    size: int = 0
+    """An upper bound of the bytes of its records, uncompressed."""
+
+    @property
+    def append_time_ms(self) -> int | None:
+        """The timestamp of all records, if the topic uses LogAppendTime."""
+        return self.envelope.max_timestamp if self.envelope.is_log_append_time and self.columns.values else None
+
+
+def rest_of(one: Batch, latest: Latest, remembered: Collection[int], now_ms: int, delete_retention_ms: int) -> Rest:
+    """Return the part of a batch that survives compaction."""
+    row, envelope, _ = one
+    is_separate = envelope.base_offset in remembered
+    if not envelope.count or envelope.is_control or envelope.base_offset in latest.aborted:
+        return Rest(row, envelope, NO_COLUMNS, bool(envelope.count), None, is_separate)
+    try:
+        columns, horizon_ms = one.columns(), None
+    except CorruptRecordError:
+        return Rest(row, envelope, NO_COLUMNS, is_changed=False, horizon_ms=None, is_separate=True)
+    has_horizon = bool(envelope.attributes & DELETE_HORIZON)
+    kept = [latest.offsets.get(key, -1) <= offset for key, offset in _keyed(columns)]
+    if None in columns.values:
+        tombstones = [
+            value is None and key is not None for key, value in zip(columns.keys, columns.values, strict=True)
+        ]
+        horizon_ms = envelope.base_timestamp if has_horizon else min(now_ms + delete_retention_ms, LATEST_TIMESTAMP)
+        if horizon_ms <= now_ms:
+            kept = [is_kept and not gone for is_kept, gone in zip(kept, tombstones, strict=True)]
+        if not any(compress(kept, tombstones)):
+            horizon_ms = None
+    left = _picked(columns, kept)
+    is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
+    return Rest(row, envelope, left, is_changed, horizon_ms, is_separate, _size_of(left))
+
+
+def _size_of(columns: Columns) -> int:
+    contents = sum(map(len, filter(None, chain(columns.keys, columns.values))))
+    headers = chain.from_iterable(filter(None, columns.headers))
+    named = sum(HEADER_OVERHEAD + len(name.encode()) + len(value or b"") for name, value in headers)
+    return RECORD_OVERHEAD * len(columns.values) + contents + named
+
+
+@dataclass(slots=True)
+class _Merge:
+    """Consecutive batches of a log, to be joined into one copy."""
+
+    log_id: int
+    max_bytes: int
+    rests: list[Rest] = field(default_factory=list)
+    size: int = 0
+    count: int = 0
+    latest_ms: int = index.NO_TIMESTAMP
+    horizon_ms: int | None = None
+    append_time_ms: int | None = None
+    """The timestamp of all records, if the topic uses LogAppendTime."""
+
+    def takes(self, rest: Rest) -> bool:
+        """Return whether another batch can be merged with these."""
+        if not self.rests:
+            return True
+        first = self.rests[0]
+        is_large = not rest.is_changed and rest.size >= LARGE_BYTES
+        return not (
+            is_large
+            or rest.is_separate
+            or first.is_separate
+            or self._differs(rest)
+            or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
+            or self.count + len(rest.columns.values) > MAX_BATCH_RECORDS
+            or len(self.rests) >= ROWS_PER_STEP
+            or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
+        )
+
+    def _differs(self, rest: Rest) -> bool:
+        """Return whether append times or delete horizons differ, so that one batch cannot hold both."""
+        append_time_ms = self.append_time_ms if self.count else rest.append_time_ms
+        have = self.append_time_ms, self.horizon_ms
+        if self.count and rest.columns.values and have != (rest.append_time_ms, rest.horizon_ms):
+            return True
+        return append_time_ms is not None and append_time_ms != max(self.latest_ms, rest.envelope.max_timestamp)
+
+    def add(self, rest: Rest) -> None:
+        if rest.columns.values and not self.count:
+            self.horizon_ms, self.append_time_ms = rest.horizon_ms, rest.append_time_ms
+        self.rests.append(rest)
+        self.latest_ms = max(self.latest_ms, rest.envelope.max_timestamp)
+        self.count += len(rest.columns.values)
+        self.size += rest.size
+
+    def copies(self) -> Iterator[Copy]:
+        """Yield the copy, unless all batches can stay unchanged."""
+        if len(self.rests) > 1 or (self.rests and self.rests[0].is_changed):
+            rows = [rest.row for rest in self.rests]
+            first, last = self.rests[0].envelope, self.rests[-1].envelope
+            yield Copy(self.log_id, self._sealed(first, last), first.base_offset, last.leader_epoch, rows)
+
+    def _sealed(self, first: Envelope, last: Envelope) -> SealedBatch:
+        """Return the remaining records as one batch. It keeps the maximum timestamp of all the batches that it
+        replaces.
+        """
+        if self.size > compression.MAX_PAYLOAD_BYTES:
+            raise UnsupportedError(f"the batch at offset {first.base_offset} is too large to be rewritten")
+        columns = Columns(*(list(chain(*parts)) for parts in zip(*(rest.columns for rest in self.rests), strict=True)))
+        base_ms = columns.timestamps_ms[0] if self.count else self.latest_ms
+        if min(columns.timestamps_ms, default=0) < 0:  # otherwise a delta could exceed 64 bits
+            base_ms = 0
+        attributes = 0 if self.append_time_ms is None else LOG_APPEND_TIME
+        if self.horizon_ms is not None:
+            base_ms = self.horizon_ms
+        if self.horizon_ms is not None or not self.count:  # which also says that no record was lost
+            attributes |= DELETE_HORIZON
+        codec = compression.ZSTD if any(rest.envelope.codec for rest in self.rests) else compression.NONE
+        producer = (first.producer_id, first.producer_epoch, first.base_sequence)
+        return seal(
+            _payload(columns, first.base_offset, base_ms, codec),
+            self.count, base_ms, self.latest_ms, attributes | codec, last.last_offset - first.base_offset,
+            *(producer if self.rests[0].is_separate else NO_PRODUCER),
+        )  # fmt: skip
+
+
+def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> bytes | memoryview:
+    offsets, timestamps, keys, values, headers = columns
+    return native.encode(
+        values,
+        keys=keys if any(key is not None for key in keys) else None,
+        base_timestamp=base_ms,
+        timestamp_deltas=[timestamp - base_ms for timestamp in timestamps] or None,
+        headers=headers if any(headers) else None,
+        offset_deltas=[offset - base_offset for offset in offsets],
+        codec=codec,
+    ).payload
+
+
+def compacted(log_id: int, rests: Iterable[Rest], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
+    """Yield copies for what is left of a log's batches, except for unchanged ones."""
+    run = _Merge(log_id, max_bytes)
+    for rest in rests:
+        if not run.takes(rest):
+            yield from run.copies()
+            run = _Merge(log_id, max_bytes)
+        run.add(rest)
+    yield from run.copies()
+
+
+# In a store
+
+
+def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, is_asked: bool = False) -> int:
+    """Compact a log if that is worthwhile, or `is_asked`; return how many records were removed.
+
+    Raises `CorruptRecordError` at a damaged batch, and `UnsupportedError` at one whose codec is not installed, after it
+    has compacted all batches before.
+    """
+    log = _Log(engine, log_id, settings)
+    if is_asked or log.is_due():
+        while log.compact():
+            pass
+    return log.removed
+
+
+class _Log:
+    """A log during its compaction."""
+
+    def __init__(self, engine: Engine, log_id: int, settings: Mapping[str, Any]) -> None:
+        self._engine = engine
+        self._id = log_id
+        self._settings = settings
+        self._now_ms = clock.now_ms()
+        self.removed = 0
+        self._unreadable: KafkaliteError | None = None
+        """The error that stopped the first pass, if a batch cannot be read."""
+        with engine.reading, engine.snapshot() as transaction:
+            self._clean_end, self._horizon_ms = index.cleaned(transaction, log_id)
+
+    def _rows(self, offset: int = 0) -> Iterator[BatchRow]:
+        """Yield the batches that may be compacted, from an offset on."""
+        lag_ms = self._settings["min_compaction_lag_ms"]
+        latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
+        return takewhile(lambda row: row.max_timestamp <= latest_ms, published.forward(self._engine, self._id, offset))
+
+    def is_due(self) -> bool:
+        """Return whether there are enough new records to read the whole log again, old ones have waited too long, or a
+        tombstone has expired.
+        """
+        if 0 < self._horizon_ms <= self._now_ms:
+            return True
+        dirty = clean = 0
+        for row in self._rows():
+            if row.last_offset < self._clean_end:
+                clean += row.length
+            elif not dirty and self._has_waited(row):
+                return True
+            else:
+                dirty += row.length
+        return dirty > 0 and dirty >= self._settings["min_cleanable_dirty_ratio"] * (dirty + clean)
+
+    def _has_waited(self, row: BatchRow) -> bool:
+        latest_ms = parse(published.read(self._engine, self._id, row)).max_timestamp
+        return latest_ms < self._now_ms - int(self._settings["max_compaction_lag_ms"])
+
+    def compact(self) -> bool:
+        """Compact as far as the keys fit into memory; return whether there is more."""
+        latest, end = self._read(index.OFFSET_MAX)
+        undecided = latest.first_undecided()
+        if undecided is not None:
+            known = latest
+            latest, end = self._read(undecided)
+            latest.decide_as(known)
+        is_full = latest.size > KEYS_BYTES
+        group: list[Copy] = []
+        before, self._horizon_ms = (self._clean_end, self._horizon_ms), 0
+        max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
+        for copy in compacted(self._id, self._rests(latest, end), max_bytes):
+            if group and _is_full([*group, copy]):
+                self._replace(group)
+                group = []
+            group.append(copy)
+        if group:
+            self._replace(group)
+        self._clean_end = end
+        if (end, self._horizon_ms) != before:
+            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._remember)
+        if self._unreadable is not None and not is_full:
+            raise self._unreadable
+        return is_full
+
+    def _read(self, most: int) -> tuple[Latest, int]:
+        """Return the latest records of the uncompacted part, up to a maximum offset, and where that part ends.
+
+        When memory is full, it keeps reading for the markers of transactions that began before. Otherwise compaction
+        would never get past a transaction that is longer than that.
+        """
+        latest, end = Latest(), self._clean_end
+        for row in self._rows(self._clean_end):
+            is_full = latest.size > KEYS_BYTES
+            if row.last_offset >= most or (is_full and latest.first_undecided() is None):
+                break
+            try:
+                found = self._batch(row)
+                if not is_full or found.envelope.is_control:
+                    latest.add(found)
+            except (CorruptRecordError, UnsupportedError) as error:
+                self._unreadable = error
+                break
+            if not is_full:
+                end = row.last_offset + 1
+        return latest, end
+
+    def _batch(self, row: BatchRow) -> Batch:
+        view = published.read(self._engine, self._id, row)
+        return Batch(row, parse(view), view[HEADER_SIZE:])
+
+    def _rests(self, latest: Latest, end: int) -> Iterator[Rest]:
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            remembered = index.remembered_batches(transaction, self._id)
+        for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
+            rest = rest_of(self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
+            if rest.is_changed:
+                self.removed += rest.envelope.count - len(rest.columns.values)
+            if rest.horizon_ms is not None:
+                self._horizon_ms = min(self._horizon_ms or rest.horizon_ms, rest.horizon_ms)
+            yield rest
+
+    def _replace(self, group: Sequence[Copy]) -> None:
+        self._engine.commit(Relocation(group), waits=False)
+
+    def _remember(self) -> None:
+        self._engine.index.write(index.set_cleaned, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
+
+
+def _is_full(group: Sequence[Copy]) -> bool:
+    return (
+        sum(copy.batch.size for copy in group) > COPY_BYTES or sum(len(copy.replaced) for copy in group) > ROWS_PER_STEP
+    )

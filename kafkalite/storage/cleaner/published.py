@@ -1,0 +1,65 @@
+"""Published batches, for the cleaner: looked up a few at a time, so that no snapshot of the index lasts for long."""
+
+from collections.abc import Iterator
+from itertools import chain, islice, repeat
+from typing import Final
+
+from kafkalite.errors import CorruptRecordError
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.journal import frame
+
+ROWS_PER_STEP: Final = 500
+
+
+def table(engine: Engine, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield all rows of a table, or of the part with this prefix."""
+    start = b""
+    while True:
+        with engine.reading, engine.snapshot() as transaction:
+            found = list(islice(index.rows(transaction, prefix, start), ROWS_PER_STEP))
+        yield from found
+        if len(found) < ROWS_PER_STEP:
+            return
+        start = found[-1][0] + b"\0"
+
+
+def _counts() -> Iterator[int]:
+    """Yield how many rows to read at once: few at first, since the first ones often suffice."""
+    return chain((4, 32), repeat(ROWS_PER_STEP))
+
+
+def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
+    """Yield the published batches of a log, from its start or a later offset on."""
+    for count in _counts():
+        with engine.reading, engine.snapshot() as transaction:
+            published = engine.index.seen(transaction).published
+            start = max(offset, index.log_bounds(transaction, log_id)[0])
+            found = list(islice(index.batches(transaction, log_id, start), count))
+        yield from (row for row in found if row.position < published or row.is_copy)
+        if len(found) < count:
+            return
+        offset = found[-1].last_offset + 1
+
+
+def backward(engine: Engine, log_id: int) -> Iterator[BatchRow]:
+    """Yield the published batches of a log, from the last one back to its start."""
+    before = index.OFFSET_MAX
+    for count in _counts():
+        with engine.reading, engine.snapshot() as transaction:
+            published = engine.index.seen(transaction).published
+            start, _ = index.log_bounds(transaction, log_id)
+            found = list(islice(index.batches_backward(transaction, log_id, before), count))
+        yield from (row for row in found if (row.position < published or row.is_copy) and row.last_offset >= start)
+        if len(found) < count or found[-1].last_offset < start:
+            return
+        before = found[-1].last_offset
+
+
+def read(engine: Engine, log_id: int, row: BatchRow) -> memoryview:
+    """Return the bytes of a batch, verified; raises `CorruptRecordError`."""
+    view = frame.batch_of(engine.journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
+    if view is None:
+        raise CorruptRecordError(f"log {log_id}: the batch that ends with offset {row.last_offset} is damaged")
+    return view

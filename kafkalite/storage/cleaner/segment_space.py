@@ -1,0 +1,332 @@
+"""Segment space: frees segments that are not worth their disk space.
+
+    1  usage       reads the row of every batch: how many bytes of each segment are live
+    2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
+                   segments with the least live data to the journal's end (`storage.commit.Relocation`)
+    3  internal    rewrites the last records of an internal log, if only they keep segments in use
+    4  free        frees the segments without a live batch, unless a continuous backup needs them (`upload_state`)
+
+Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
+`published`. First it writes a mark durably into the segment's header: the frames no longer count, but they ended here.
+Recovery follows the journal through the mark (`segment.mark_of`). Then it frees the space of the frames. The header
+stays, so that later segments still connect. When all segments up to one are free, that one's mark says that the journal
+begins after it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
+
+`worth_moving` and `worth_rewriting` decide, and do not use the disk.
+
+Space is freed by punching a hole even if the file is then removed, because another process's map or descriptor would
+keep its blocks. If a map prevents that, the segment keeps its row and its file, so the next cleaning tries again.
+
+Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
+between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
+the segment with the newer record may be gone.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from itertools import islice, pairwise, takewhile
+from struct import Struct
+from typing import Final, NamedTuple
+
+import lmdb
+
+from kafkalite.common.operation import Append
+from kafkalite.errors import CorruptRecordError
+from kafkalite.formats.records import envelope
+from kafkalite.storage import catalog, internal_logs, recovery
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.cleaner import key_rows, published
+from kafkalite.storage.cleaner.log_start import remove_before
+from kafkalite.storage.commit import Copy, Relocation
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import index
+from kafkalite.storage.index.stale_rows import TABLES, Removed
+from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal.frame import ALIGNMENT
+from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
+from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import disk
+from kafkalite.system.clock import Deadline
+
+WRITE_SECONDS: Final = 0.002
+"""How long one transaction may delete rows: it blocks appends."""
+ROWS_PER_STEP: Final = 500
+BYTES_PER_COMMIT: Final = 256 * 1024
+"""Bytes that one commit copies or rewrites."""
+NEGLIGIBLE_RATIO: Final = 1 / 16
+"""A segment with a smaller live fraction is always worth moving."""
+GAIN: Final = 4
+"""Internal records are rewritten if that frees this many times their size."""
+USERS_BATCHES: Final = index.LOG_KEY.pack(index.BATCH, FIRST_USER_LOG)
+_PLACE: Final = Struct(">III")
+"""The beginning of a batch's row: segment, byte, length."""
+
+
+class Usage(NamedTuple):
+    """The segments that could be freed, and their live data."""
+
+    sizes: Mapping[int, int]
+    live: Mapping[int, int]
+    """Live bytes of users' batches, frames included, by segment; segments without any are left out."""
+    internal: Mapping[int, Collection[int]]
+    """For each internal log, the segments with batches of it."""
+
+
+class Freed(NamedTuple):
+    """What became of the space of the segments without live batches, in bytes."""
+
+    freed: int = 0
+    blocked: int = 0
+    """A map prevents freeing it at present."""
+    kept: int = 0
+    """The file system cannot free it."""
+
+
+# Decisions
+
+
+def worth_moving(sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float) -> set[int]:
+    """Return the segments whose live batches should be copied, so that they can be freed: those with fewest live bytes
+    first.
+
+    These are the segments with almost no live data, and more as necessary until `min_live_ratio` of the disk space
+    is live. One segment is not counted: the oldest one of a topic with a retention limit soon becomes free on its own.
+    """
+    used = sum(sizes[number] for number in live)
+    most = sum(live.values()) / min_live_ratio + max(sizes.values(), default=0) if min_live_ratio else used
+    chosen = set()
+    for number in sorted(live, key=lambda number: live[number] / sizes[number]):
+        share = live[number] / sizes[number]
+        if share >= min_live_ratio or (used <= most and share > NEGLIGIBLE_RATIO):
+            break
+        chosen.add(number)
+        used -= sizes[number] - live[number]
+    return chosen
+
+
+def worth_rewriting(usage: Usage, states: Mapping[int, int]) -> set[int]:
+    """Return the internal logs to rewrite, so that segments become free that only they keep in use.
+
+    `states` has the size of each log after a rewrite. The gain must be worth it: see `GAIN`.
+    """
+    kept_alive = {
+        log_id: set(segments) & (usage.sizes.keys() - usage.live.keys()) for log_id, segments in usage.internal.items()
+    }
+    logs = {log_id for log_id, segments in kept_alive.items() if segments}
+    gain = sum(usage.sizes[number] for number in set[int]().union(*kept_alive.values()))
+    return logs if gain >= GAIN * sum(states[log_id] for log_id in logs) else set()
+
+
+# Rows
+
+
+def delete_rows(engine: Engine) -> None:
+    """Delete the rows of batches that were removed."""
+    with engine.reading, engine.snapshot() as transaction:
+        removed = Removed(transaction)
+    for table in TABLES:
+        log_id: int | None = 0
+        while log_id is not None:
+            with engine.reading, engine.snapshot() as transaction:
+                keys, log_id = removed.keys(transaction, table, log_id)
+            _delete(engine, keys)
+    key_rows.delete_stale(engine)
+
+
+def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
+    """Delete rows, a few milliseconds at a time: each LMDB call may have to wait for busy threads of this process."""
+
+    def delete_some(transaction: lmdb.Transaction, at: int) -> int:
+        deadline = Deadline(WRITE_SECONDS)
+        while at < len(keys):  # the last row of a log goes last: it records where the log ends
+            transaction.delete(keys[at])
+            at += 1
+            if deadline.passed():
+                break
+        disk.step("index commit")
+        return at
+
+    done = 0
+    while done < len(keys):
+        done = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete_some, done)
+
+
+# Segments
+
+
+def free_segments(engine: Engine) -> Freed:
+    """Free the segments without live batches, after moving live batches out of others."""
+    usage = _usage(engine)
+    if not usage.sizes:
+        return Freed()
+    live, rewritten = dict(usage.live), set[int]()
+    if not engine.is_following:
+        for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
+            del live[number]
+        usage = usage._replace(live=live)
+        rewritten = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
+    for log_id in rewritten:
+        _rewrite(engine, log_id)
+    if rewritten:
+        delete_rows(engine)
+    occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
+    dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
+    dead -= upload_state.retained(engine.here(), engine.journal.store_id, {one: usage.sizes[one] for one in dead})
+    if not dead:
+        return Freed()
+    engine.flush()  # makes the copies durable
+    return _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
+
+
+def _usage(engine: Engine) -> Usage:
+    """Compute the usage from the rows of all batches."""
+    positions = engine.index.positions()
+    end = segment.number_of(positions.tail)
+    if segment.number_of(min(positions.durable, positions.published)) < end:
+        engine.flush()
+    sizes = {
+        index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0]
+        for key, value in published.table(engine, index.SEGMENTS)
+        if index.SEGMENT_KEY.unpack(key)[1] < end
+    }
+    live: dict[int, int] = {}
+    of_internal: dict[int, set[int]] = {}
+    if sizes:
+        for key, value in published.table(engine, index.BATCHES):
+            number, _, length = _PLACE.unpack_from(value)
+            if number < end:
+                if key < USERS_BATCHES:
+                    of_internal.setdefault(int.from_bytes(key[1:5]), set()).add(number)
+                else:
+                    live[number] = live.get(number, 0) + (length + FRAME_HEADER_SIZE + ALIGNMENT - 1 & -ALIGNMENT)
+    return Usage(sizes, live, of_internal)
+
+
+# Relocation
+
+
+def _relocate(engine: Engine, segments: Collection[int]) -> set[int]:
+    """Copy the live batches of segments to the journal's end; return the segments that have none left."""
+    moved = set(segments)
+    group: list[Copy] = []
+    for key, value in published.table(engine, index.BATCHES) if segments else ():
+        if _PLACE.unpack_from(value)[0] in moved and key >= USERS_BATCHES:
+            log_id, row = int.from_bytes(key[1:5]), index.batch_row(key, value)
+            try:
+                batch = published.read(engine, log_id, row)
+            except CorruptRecordError:  # it stays where it is, so that a repair may find it
+                moved.discard(segment.number_of(row.position))
+                continue
+            found = envelope.parse(batch)
+            group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
+            if len(group) >= ROWS_PER_STEP or sum(copy.batch.size for copy in group) >= BYTES_PER_COMMIT:
+                engine.commit(Relocation(group), waits=False)
+                group = []
+    if group:
+        engine.commit(Relocation(group), waits=False)
+    return moved
+
+
+# Internal logs
+
+
+def _state_tables(log_id: int) -> Sequence[bytes]:
+    """Return the index's tables with the state of an internal log."""
+    if log_id == CATALOG_LOG:
+        return index.TOPICS, index.CATALOG, index.LOGS
+    return (internal_logs.state_key(log_id, b""),)
+
+
+def _state_size(engine: Engine, log_id: int) -> int:
+    return sum(
+        len(key) + len(value) for table in _state_tables(log_id) for key, value in published.table(engine, table)
+    )
+
+
+def _rewrite(engine: Engine, log_id: int) -> None:
+    """Append the last record of each key of an internal log again, then raise the log's start to the first of these.
+
+    Other processes may change keys meanwhile. Each commit appends the values that are current at that time, and later
+    records win.
+    """
+    start: int | None = None
+    for table in _state_tables(log_id):
+        next_key = b""
+        while True:
+            chunk = _Chunk(log_id, table, next_key)
+            engine.decide(chunk.decide, waits=False)
+            start = chunk.end if start is None else start
+            if chunk.last is None:
+                break
+            next_key = chunk.last + b"\0"
+    assert start is not None, "every internal log has a table"
+    remove_before(engine, {log_id: start})
+
+
+class _Chunk:
+    """Some rows of a table, as records of their internal log."""
+
+    def __init__(self, log_id: int, table: bytes, start: bytes) -> None:
+        self._log_id = log_id
+        self._table = table
+        self._start = start
+        self.end = 0
+        """The log's end before this chunk."""
+        self.last: bytes | None = None
+        """The last key; None if there was no row."""
+
+    def decide(self, snapshot: Snapshot) -> Sequence[Append]:
+        transaction = snapshot.lmdb_transaction
+        self.end, self.last = index.log_end(transaction, self._log_id)[0], None
+        records, size = [], 0
+        for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
+            records.append(catalog.record_of(key, value) if self._log_id == CATALOG_LOG else (key[2:], value))
+            self.last = key
+            size += len(key) + len(value)
+            if size >= BYTES_PER_COMMIT:
+                break
+        return [Append(self._log_id, internal_logs.batch_of(records))] if records else []
+
+
+# Freeing
+
+
+def _free(engine: Engine, dead: Mapping[int, int]) -> Freed:
+    """Free segments, given with their sizes; see the module."""
+    journal = engine.journal
+    with engine.reading, engine.snapshot() as transaction:
+        tail = index.read_positions(transaction).tail
+    path = recovery.whole_path(journal, tail).headers
+    links = [_Link(header, following) for header, following in pairwise(path)]
+    beginning = list(takewhile(lambda one: one.header.number in dead or one.mark(engine), links))
+    if beginning:
+        beginning[-1].write_mark(engine, segment.FIRST)
+    for one in links:  # also before the beginning: only a marked segment may be truncated
+        if one.header.number in dead and not one.mark(engine):
+            one.write_mark(engine, segment.REMOVED)
+    blocked, kept = dict[int, int](), 0
+    for number, size in dead.items():
+        journal.forget(number)
+        try:
+            kept += 0 if journal.segments.empty(number) else size
+        except BlockingIOError:
+            blocked[number] = size
+    first = beginning[-1].header if beginning else path[0]
+    if first.predecessor:
+        journal.segments.remove_before(min([first.number, *blocked]))
+    _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in dead if number not in blocked])
+    return Freed(sum(dead.values()) - sum(blocked.values()) - kept, sum(blocked.values()), kept)
+
+
+class _Link(NamedTuple):
+    """A segment, and the next one, which says where it ended."""
+
+    header: Header
+    following: Header
+
+    def mark(self, engine: Engine) -> segment.Mark:
+        return engine.journal.mark(self.header, self.following.predecessor, self.following.predecessor_chain)
+
+    def write_mark(self, engine: Engine, kind: segment.Mark) -> None:
+        if self.mark(engine) != kind:
+            engine.journal.write_mark(self.header, kind, self.following.predecessor, self.following.predecessor_chain)

@@ -1,0 +1,1 @@
+"""Copying records: a backup, the pieces of a continuous backup, and `repartition`."""

@@ -1,0 +1,231 @@
+"""Shipping: read a live journal in pieces for a continuous backup, and build a store from such pieces.
+
+A journal is never overwritten before its tail, so a snapshot and the changes after it are the same thing: bytes, each
+with its position. The index is not shipped. A restore derives it, which verifies every frame.
+
+No lock is held while pieces are read, because an upload can take any time. `storage.journal.upload_state` asks the
+cleaner to keep the segments. If it frees one anyway, reading raises `CorruptRecordError`: it marks a segment before it
+frees it.
+"""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from kafkalite.errors import CorruptRecordError, StoreExistsError
+from kafkalite.model import Progress
+from kafkalite.storage import opening, recovery
+from kafkalite.storage.copy import backup
+from kafkalite.storage.engine import Engine, open_engine
+from kafkalite.storage.index import index
+from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.replacement import locate
+from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.recovery import End
+from kafkalite.storage.repair.check import check_open_store
+from kafkalite.system import disk
+
+Piece = tuple[int, bytes]
+"""A position, and a segment's header or whole commits that begin there."""
+
+
+class Span(NamedTuple):
+    """Commits within one segment. `header` has the segment's header if the receiver needs it."""
+
+    header: bytes
+    start: End
+    end: End
+
+    @property
+    def size(self) -> int:
+        return len(self.header) + self.end.position - self.start.position
+
+
+def durable_end(engine: Engine) -> End:
+    """Return the journal's end, once everything before it is durable and published. Flushes if necessary."""
+    engine.use()
+    now = engine.positions()
+    if min(now.durable, now.published) < now.tail:
+        engine.flush()
+    return End(now.tail, now.chain)
+
+
+def used_bytes(engine: Engine) -> int:
+    """Return the size of the segments that are in use."""
+    with engine.reading, engine.snapshot() as transaction:
+        return sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS))
+
+
+def all_spans(journal: Journal, end: End) -> list[Span]:
+    """Return the whole journal, under CLEANER. Of a segment whose frames were removed, only the header is needed."""
+    headers = recovery.whole_path(journal, end.position).headers
+    ends = [*(End(header.predecessor, header.predecessor_chain) for header in headers[1:]), end]
+    return [
+        Span(journal.read(segment.position_of(header.number, 0), segment.HEADER_SIZE), last, last)
+        if journal.mark(header, *last)
+        else Span(header.encode(), End(header.start, header.checksum), last)
+        for header, last in zip(headers, ends, strict=True)
+    ]
+
+
+def spans_between(journal: Journal, start: End, end: End) -> list[Span]:
+    """Return the journal from `start` on; raises `CorruptRecordError` unless it continues from there.
+
+    It follows the headers backward, because a single file keeps the headers of rolls that a recovery has discarded.
+    """
+    spans = []
+    while segment.number_of(end.position) > segment.number_of(start.position):
+        header = journal.header(segment.number_of(end.position))
+        spans.append(Span(header.encode(), End(header.start, header.checksum), end))
+        end = End(header.predecessor, header.predecessor_chain)
+    if end != start:
+        if end.position <= start.position or next(journal.frames(*start), None) is None:
+            raise CorruptRecordError(f"the journal does not continue from {start.position:#x}")
+        spans.append(Span(b"", start, end))
+    return spans[::-1]
+
+
+def lacks(journal: Journal, point: End, era: int, end: End) -> bool:
+    """Return whether the journal up to `end` is known to lack the commits up to `point`, which are of at most `era`.
+
+    It is not known if their segment was freed or is damaged, or if a vacuum or repair has rewritten the journal since.
+    """
+    number = segment.number_of(point.position)
+    with contextlib.suppress(CorruptRecordError):
+        spans = {segment.number_of(span.end.position): span for span in all_spans(journal, end)}
+        if min(spans) > number or journal.header(min(spans)).era > era:
+            return False
+        if (span := spans.get(number)) is None or span.end.position < point.position:
+            return True
+        if point not in (span.start, span.end) and span.start != span.end:
+            return _verified_end(journal, span, point.position - span.start.position) != point
+    return False
+
+
+def take(journal: Journal, spans: Sequence[Span], room: int) -> tuple[list[Piece], End, list[Span]]:
+    """Read about `room` bytes of whole commits. Return them, their end, and the remaining spans.
+
+    Every frame is verified. Raises `CorruptRecordError`.
+    """
+    pieces: list[Piece] = []
+    for count, span in enumerate(spans, 1):  # noqa: B007  (used after the loop)
+        start = span.start.position
+        first = segment.position_of(segment.number_of(start), 0)
+        end = _verified_end(journal, span, room)
+        if span.header:
+            pieces.append((first, span.header))
+        if end != span.start:
+            pieces.append((start, journal.read(start, end.position - start)))
+            if any(journal.read(first + segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT)):
+                _verified_end(journal, span, room)  # if the frames are still there, they were when they were read
+        room -= span.size
+        if room <= 0:
+            break
+    return pieces, end, [*([Span(b"", end, span.end)] if end != span.end else []), *spans[count:]]
+
+
+def _verified_end(journal: Journal, span: Span, room: int) -> End:
+    """Verify a span's frames up to its end, or to the first end of a commit after `room` bytes; return that end."""
+    end = span.start
+    if end == span.end:
+        return end
+    for found in journal.frames(*span.start):
+        end = End(found.end, found.chain)
+        if end == span.end or (found.is_commit and end.position - span.start.position >= room):
+            return end
+    raise CorruptRecordError(
+        f"segment {segment.number_of(end.position)} has no valid frame at byte {segment.byte_of(end.position)}"
+    )
+
+
+# Restoring
+
+
+@contextlib.contextmanager
+def building(path: str | Path) -> Iterator["Builder"]:
+    """Provide a builder next to `path`, which must not exist. The store gets its name only in `Builder.finish`."""
+    place = locate(path)
+    if place.path.exists():
+        raise StoreExistsError(
+            f"{place.path} exists, and a restore never overwrites anything: choose another path, or move it away"
+        )
+    disk.make_directory(place.path.parent)
+    with backup.staging_for(place, None) as staging, contextlib.closing(Builder(staging, place)) as builder:
+        yield builder
+
+
+class Builder:
+    """Writes the pieces of a journal, in order. Whatever no piece covers is a hole."""
+
+    def __init__(self, staging: Place, place: Place) -> None:
+        self._staging = staging
+        self._place = place
+        self._fd: int | None = None
+        self._headers: list[segment.Header] = []
+        self._start = self._end = superblock.SIZE
+        """Where the current segment is in its file."""
+
+    def add(self, pieces: Sequence[Piece]) -> None:
+        """Write pieces, which may come from anyone. Raises `CorruptRecordError` for one that is outside its segment."""
+        with disk.translated(f"cannot restore {self._place.path}"):
+            for position, data in pieces:
+                if not segment.byte_of(position):
+                    self._begin(data)
+                at = self._start + segment.byte_of(position)
+                if (
+                    self._fd is None
+                    or segment.number_of(position) != self._headers[-1].number
+                    or at + len(data) > self._end
+                ):
+                    raise CorruptRecordError(f"the backup's bytes for {position:#x} are outside their segment")
+                disk.write(self._fd, [data], at, len(data))
+
+    def _begin(self, data: bytes) -> None:
+        header = segment.decode_header(data)
+        if header is None or not segment.HEADER_SIZE <= header.size <= segment.BYTE_MASK:
+            raise CorruptRecordError("the backup has a segment without a valid header")
+        self._headers.append(header)
+        path, self._start = self._staging.file, self._end
+        if self._staging.is_directory:
+            path, self._start = self._staging.path / segment.file_name(header.number), 0
+        self._end = self._start + header.size
+        disk.truncate(self._open(path), self._end)
+
+    def _open(self, path: Path) -> int:
+        if self._fd is not None:
+            disk.flush(self._fd)
+        self.close()
+        self._fd = disk.open_file(path, write=True, create=True)  # private: the original's mode is not known
+        return self._fd
+
+    def finish(self, end: End, era: int, progress: Progress | None) -> int:
+        """Derive the index, check the store, and rename it into place; return the number of its records.
+
+        The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.
+        """
+        if not self._headers:
+            raise CorruptRecordError("the backup's snapshot has no segment")
+        first = self._headers[0]
+        sealed = Superblock(
+            State.SEALED, 0, first.store_id, opening.NO_BOOT_ID, 0, 0, 0, 0, 0, era, first.number, *end, 0
+        )
+        with disk.translated(f"cannot restore {self._place.path}"):
+            fd = self._open(self._staging.file)
+            for generation in (1, 2):
+                superblock.write(fd, sealed._replace(generation=generation))
+            self.close()
+            engine = open_engine(self._staging.path, create=False, read_only=False, durability=None, settings={})
+            with contextlib.closing(engine):
+                report = check_open_store(engine, progress)
+            if not report.ok:
+                raise CorruptRecordError(f"the restored store fails its check: {report}")
+            backup.rename_into_place(self._staging, self._place)
+        return report.records
+
+    def close(self) -> None:
+        fd, self._fd = self._fd, None
+        if fd is not None:
+            disk.close(fd)

@@ -1,0 +1,1 @@
+"""The LMDB index that is derived from the journal: its tables, its memory map, and its checkpoints."""

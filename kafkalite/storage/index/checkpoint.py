@@ -1,0 +1,142 @@
+"""Checkpoints: copies of the index. Recovery starts from the last one, and reads only the end of the journal.
+
+A checkpoint is an LMDB file, copied by LMDB as of one moment, followed by (big-endian):
+
+    size  field
+       8  magic    b"klcheckp"
+       4  schema   version of the index's tables
+       4  zero
+       8  tail     position at which the journal ended at that moment
+       8  digest   XXH3 of the LMDB file, one MiB at a time: each part's digest is the seed of the next one
+
+It is written in `run/`, which is emptied by the next exclusive open. It is renamed once it is on disk, along with the
+journal up to its tail. Recovery does not need it: if it is missing, damaged or belongs to another journal, recovery
+reads the whole journal.
+
+Recovery locates the checkpoint's last commit in the journal, by position and chain, and derives the rest from the
+frames after it. The cleaner never updates a checkpoint, because those frames record what it did. A rebuild because the
+index was deleted, or is not the sealed one, removes the checkpoint: that index may already have been wrong when it was
+copied.
+
+The copy does not hold `Index.reading`, which would block this process's flushes. Closing, forking and enlarging the map
+must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.
+"""
+
+from collections.abc import Callable
+from struct import Struct
+from typing import Final, NamedTuple
+
+from kafkalite.config import MIB
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import Index
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.place import Place
+from kafkalite.system import disk
+from kafkalite.system.locks import CleanerLock
+
+MIN_GROWTH: Final = 64 * MIB
+"""A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
+"""
+MAGIC: Final = b"klcheckp"
+_TRAILER: Final = Struct(">8sI4xQQ")
+_CHUNK: Final = MIB
+
+
+class _Trailer(NamedTuple):
+    size: int
+    """The size of the LMDB file that precedes the trailer."""
+    tail: int
+    digest: int
+
+
+def is_due(environment: Index, place: Place) -> bool:
+    """Return whether the journal has grown enough since the last checkpoint, or the cleaner freed the segment it ends
+    in.
+    """
+    last = _last_tail(place)
+    ends_in = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last))
+    behind = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last) + 1)
+    with environment.reading, environment.snapshot() as transaction:
+        rows = index.rows(transaction, index.SEGMENTS, behind)
+        growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
+        is_lost = last > 0 and index.get(transaction, ends_in) is None
+        least = max(MIN_GROWTH, environment.map.used_bytes())
+    return is_lost or growth >= least
+
+
+def take(environment: Index, place: Place, flush: Callable[[int], object]) -> None:
+    """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position.
+
+    Do not call this in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or
+    cleans.
+    """
+    unfinished = place.run / place.checkpoint.name
+    with CleanerLock(place.file, shared=False, timeout=0):
+        fd = disk.open_file(unfinished, write=True, create=place.access())
+        try:
+            disk.truncate(fd, 0)
+            tail = environment.copy(fd).tail
+            flush(tail)
+            size, digest = disk.file_size(fd), 0
+            for at in range(0, size, _CHUNK):
+                digest = hash64(disk.read(fd, _CHUNK, at), digest)
+            disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
+            disk.flush(fd)
+            disk.rename(unfinished, place.checkpoint)
+            disk.flush_directory(place.directory)
+        except BaseException:
+            disk.unlink(unfinished)
+            raise
+        finally:
+            disk.close(fd)
+
+
+def restore(place: Place) -> bool:
+    """Copy the checkpoint to the new index, which must not exist; return False if there is no valid checkpoint."""
+    try:
+        source = disk.open_file(place.checkpoint, write=False)
+    except FileNotFoundError:
+        return False
+    try:
+        trailer = _read_trailer(source)
+        return trailer is not None and _copy(source, place, trailer) == trailer.digest
+    finally:
+        disk.close(source)
+
+
+def _copy(source: int, place: Place, trailer: _Trailer) -> int:
+    """Copy the LMDB file; returns its digest."""
+    target, digest = disk.open_file(place.new_index, write=True, create=True), 0
+    try:
+        for at in range(0, trailer.size, _CHUNK):
+            data = disk.read(source, min(_CHUNK, trailer.size - at), at)
+            digest = hash64(data, digest)
+            with disk.translated(f"cannot write {place.new_index}"):
+                disk.write(target, [data], at, len(data))
+    finally:
+        disk.close(target)
+    return digest
+
+
+def _last_tail(place: Place) -> int:
+    """Return the end of the journal at the last checkpoint; 0 if there is none."""
+    try:
+        fd = disk.open_file(place.checkpoint, write=False)
+    except FileNotFoundError:
+        return 0
+    try:
+        trailer = _read_trailer(fd)
+    finally:
+        disk.close(fd)
+    return trailer.tail if trailer else 0
+
+
+def _read_trailer(fd: int) -> _Trailer | None:
+    """Return the fields after the LMDB file; None if they are missing or of another schema."""
+    size = disk.file_size(fd) - _TRAILER.size
+    data = disk.read(fd, _TRAILER.size, max(size, 0))
+    if size <= 0 or not data.startswith(MAGIC):
+        return None
+    _, schema, tail, digest = _TRAILER.unpack(data)
+    return _Trailer(size, tail, digest) if schema == index.SCHEMA else None

@@ -1,0 +1,133 @@
+"""The index's map: it starts small, and doubles whenever the index outgrows it.
+
+LMDB maps a fixed range of its file. A write that needs more fails with `MapFullError`, and a transaction in a process
+whose map has become too small fails with `MapResizedError`. Nothing is committed then. `Index` enlarges the map and
+repeats the transaction.
+
+On Windows, LMDB sets the file's length to that of the map. A shorter map than another process's would fail, or cut off
+that process's pages. So a map is never shorter than the file, and processes measure and map the file under a lock on
+it. Opening maps exactly the file's length, so it does not lengthen the file. The same code runs on all platforms.
+
+LMDB unmaps before it maps again, and cannot continue if that fails. So the address space is tested first.
+"""
+
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from kafkalite.config import MIB
+from kafkalite.errors import StoreFailedError, StoreFullError
+from kafkalite.storage.index.environment import open_environment
+from kafkalite.system import disk
+from kafkalite.system.locks import FIRST_BYTE, Lock
+
+MIN_SIZE: Final = MIB
+"""The size of a new index's map."""
+MAX_READERS: Final = 1024
+LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
+"""LMDB's header, and a cache line for each reader."""
+LOCK_TIMEOUT: Final = 60.0
+
+
+class IndexMap:
+    """An LMDB environment, and the size of its map. Opening raises `lmdb.Error`.
+
+    With `read_only` it takes no locks, and with `create` no other process may use the file.
+    """
+
+    def __init__(self, path: Path, *, read_only: bool, create: bool) -> None:
+        self._path = path
+        self._file: disk.OpenFile | None = None
+        self._lock = Lock("index's resize")
+        self.failure = ""
+        """Why the environment had to be closed; empty while it works."""
+        if read_only or (create and disk.path_identity(path)):  # LMDB itself would open whatever has this name
+            disk.close(disk.open_file(path, write=not read_only))
+        if not read_only:
+            _reserve_lock_file(path)
+        if not (read_only or create):
+            self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
+            fd = self._file.fd
+            self._lock = Lock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
+        try:
+            self.env = self._lock.holding(LOCK_TIMEOUT, self._open, read_only, create)
+        except BaseException:
+            self._file = None
+            raise
+
+    def _open(self, read_only: bool, create: bool) -> lmdb.Environment:
+        length = disk.path_size(self._path)
+        return open_environment(
+            str(self._path),
+            subdir=False,
+            map_size=length if read_only else max(length, MIN_SIZE),  # Windows maps no more of a read-only file
+            max_readers=MAX_READERS,
+            sync=False,
+            metasync=False,
+            writemap=False,
+            max_dbs=0,
+            mode=0o600,
+            max_spare_txns=0,
+            create=create,
+            readonly=read_only,
+            lock=not read_only,
+            readahead=False,
+        )
+
+    def used_bytes(self) -> int:
+        """Return the size of the index's pages, including free ones. The file may be longer."""
+        pages: int = self.env.info()["last_pgno"] + 1
+        page_size: int = self.env.stat()["psize"]
+        return pages * page_size
+
+    def size(self) -> int:
+        """Return the size of this process's map."""
+        size: int = self.env.info()["map_size"]
+        return size
+
+    def enlarge(self) -> None:
+        """At least double the map. No transaction of this process may be open.
+
+        Raises `StoreFullError` if the map stays as it is, and `StoreFailedError` if the environment is closed.
+        """
+        self._lock.holding(LOCK_TIMEOUT, self._enlarge)
+
+    def _enlarge(self) -> None:
+        before = self.size()
+        size = max(2 * before, disk.file_size(self._file.fd) if self._file else 0)
+        problem = f"the map of the index {self._path} cannot grow from {before} to {size} bytes"
+        if not disk.can_map(size - before):
+            raise StoreFullError(
+                f"{problem}, because this process has no address space left: raise the limit (ulimit -v), or free "
+                "memory, then try again"
+            )
+        try:
+            self.env.set_mapsize(size)
+        except lmdb.Error as error:
+            self.failure = (
+                f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing "
+                "acknowledged is lost, and a write in flight may have taken effect: free disk space or raise the "
+                "memory limit (ulimit -v), then close the store and open it again"
+            )
+            self.env.close()
+            raise StoreFailedError(self.failure) from error
+
+    def close(self, *, keeps_environment: bool = False) -> None:
+        if not keeps_environment:
+            self.env.close()
+        self._file = None
+
+
+def _reserve_lock_file(index: Path) -> None:
+    """Write LMDB's lock file in full. LMDB would make it sparse and write it through a map, which kills the process
+    when the disk is full.
+    """
+    path = index.with_name(index.name + "-lock")
+    fd = disk.open_file(path, write=True, create=disk.access_of(index) if index.exists() else True)
+    try:
+        with disk.translated(f"cannot write {path}"):
+            if disk.file_size(fd) < LOCK_FILE_SIZE:
+                disk.fill_with_zeros(fd, disk.file_size(fd), LOCK_FILE_SIZE)
+    finally:
+        disk.close(fd)

@@ -1,0 +1,124 @@
+"""Removal: which rows of the index have no effect anymore.
+
+A removal is a record of log 0: it raises a log's start, or deletes a topic. It takes effect immediately. The cleaner
+deletes the index rows of the removed batches later, a few at a time, so no append waits for long. What is removed stays
+removed: a log's start only increases, and a log id is never used again.
+
+Idle producers are forgotten without a record. Deriving the index again brings them back, which does no harm. So rows of
+producers are compared only for batches in the newest segment, since their producers cannot be idle.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+import lmdb
+import msgpack
+
+from kafkalite.storage.catalog import FIRST_USER_LOG, LOG_ID_LIMIT
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index.index import ProducerState
+from kafkalite.storage.journal.segment import position_of
+
+TABLES: Final = (index.BATCHES, index.PRODUCERS, index.LOGS, index.CLEAN)
+"""The tables whose rows belong to a log. Its id is the first field of the key. The rows of `index.KEYS` belong to a log
+too, but are deleted separately: they change as long as the log exists.
+"""
+ROWS_PER_STEP: Final = 500
+LOGS_PER_STEP: Final = 1000
+
+
+class _Logs:
+    """A set of logs, as extents: [first log id, count]."""
+
+    def __init__(self, extents: Sequence[list[int]]) -> None:
+        ordered = sorted(extents)
+        self._firsts = [first for first, _ in ordered]
+        self._ends = [first + count for first, count in ordered]
+
+    def __contains__(self, log_id: int) -> bool:
+        at = bisect_right(self._firsts, log_id) - 1
+        return at >= 0 and log_id < self._ends[at]
+
+
+class Removed:
+    """Determines which rows have an effect, as of one moment of the index."""
+
+    def __init__(self, transaction: lmdb.Transaction) -> None:
+        next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
+        later = [next_log, LOG_ID_LIMIT - next_log]
+        logs, indexed = [[0, FIRST_USER_LOG], later], [later]
+        for _, value in index.rows(transaction, index.TOPICS):
+            topic = msgpack.unpackb(value)
+            logs += topic["logs"]
+            if topic["settings"].get("key_index"):
+                indexed += topic["logs"]
+        self._logs = _Logs(logs)
+        self._with_key_index = _Logs(indexed)
+        self._transaction = transaction
+        segments = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in index.rows(transaction, index.SEGMENTS)]
+        self._newest_segment = position_of(max(segments, default=0), 0)
+        self.starts = {
+            index.LOG_KEY.unpack(key)[1]: index.LOG_ROW.unpack(value)[0]
+            for key, value in index.rows(transaction, index.LOGS)
+        }
+
+    def is_deleted(self, log_id: int) -> bool:
+        """Return whether the topic that a log belonged to was deleted."""
+        return log_id not in self._logs
+
+    def effect(self, key: bytes, value: bytes) -> bytes | None:
+        """Return the part of a row's value that has an effect; None if it has none."""
+        log_id = int.from_bytes(key[1:5], "big")
+        if key[:1] == index.KEYS:
+            (offset,) = key_index.ROW.unpack(value)
+            return value if log_id in self._with_key_index and offset >= self.starts.get(log_id, 0) else None
+        if key[:1] not in TABLES:
+            return value
+        if self.is_deleted(log_id):
+            return None
+        start = self.starts.get(log_id, 0)
+        if key[:1] in (index.LOGS, index.CLEAN):
+            return value
+        if key[:1] == index.BATCHES:
+            return value if int.from_bytes(key[5:], "big") >= start else None
+        state = ProducerState.decode(value)
+        known = tuple(one for one in state.batches if one[2] >= start and self._is_in_newest_segment(log_id, one[2]))
+        # The other fields depend on markers, which compaction removes.
+        return ProducerState(state.epoch, batches=known).encode() if known else None
+
+    def _is_in_newest_segment(self, log_id: int, offset: int) -> bool:
+        """Return whether the newest segment has this batch. Only valid while the transaction is open."""
+        row = index.batch_at(self._transaction, log_id, offset)
+        return row is not None and row.position >= self._newest_segment and not row.is_copy
+
+    def keys(self, transaction: lmdb.Transaction, table: bytes, log_id: int) -> tuple[list[bytes], int | None]:
+        """Return keys of rows to delete, beginning at a log, and the log to continue with; None at the table's end.
+
+        A producer's last batches stay known as long as the log exists, so that the producer can still repeat them.
+        """
+        found: list[bytes] = []
+        for _ in range(LOGS_PER_STEP):
+            following = index.next_log(transaction, table, log_id)
+            if following is None:
+                return found, None
+            log_id = following
+            is_deleted = self.is_deleted(log_id)
+            start = self.starts.get(log_id, 0) if table == index.BATCHES else 0
+            if is_deleted or start:
+                prefix = table + log_id.to_bytes(4, "big")
+                for key, _ in index.rows(transaction, prefix):
+                    if not is_deleted and int.from_bytes(key[5:], "big") >= start:
+                        break
+                    found.append(key)
+                    if len(found) >= ROWS_PER_STEP:
+                        return found, log_id
+            log_id += 1
+        return found, log_id
+
+    def stale_key_rows(self, transaction: lmdb.Transaction, start: bytes) -> tuple[list[bytes], bytes | None]:
+        """Return rows of the key index without effect, from the row `start` on, and the next row; None at the end."""
+        rows = list(islice(index.rows(transaction, index.KEYS, start), ROWS_PER_STEP))
+        found = [key for key, value in rows if self.effect(key, value) is None]
+        return found, rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else None

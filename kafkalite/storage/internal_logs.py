@@ -1,0 +1,73 @@
+"""The internal logs: the index rows that their records set, the same way at the commit and at a rebuild.
+
+    log  topic                  its records                     its rows
+      0  __cluster_metadata     facts (`catalog`)             topics, logs, catalog
+      1  __consumer_offsets     Kafka's, by group               state: the last value of every key
+      2  __transaction_state    Kafka's, by transactional id    state
+      3  __share_group_state    Kafka's, by group               state
+      4  __delayed_records      by due time (`delayed`)         state
+
+A null value removes the row. `schemas.internal_records` knows what the records of logs 1 to 3 mean; here a key is
+bytes.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import lmdb
+
+from kafkalite.formats.records import native
+from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
+from kafkalite.storage import catalog
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.index import index
+from kafkalite.system import clock
+
+OFFSETS_LOG: Final = 1
+TRANSACTION_LOG: Final = 2
+SHARE_LOG: Final = 3
+DELAYED_LOG: Final = 4
+IS_INTERNAL: Final = FIRST_USER_LOG
+"""Logs with smaller ids are internal."""
+
+KeyedRecord = tuple[bytes, bytes | None]
+"""Key and value of a record of logs 1 to 4."""
+
+
+def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
+    """Return the rows of the index that a whole batch of an internal log sets, or removes where the value is None."""
+    columns = native.decode(parse(batch), memoryview(batch)[HEADER_SIZE:])
+    if log_id == CATALOG_LOG:
+        return catalog.rows(columns)
+    return [(state_key(log_id, key), value) for key, value in zip(columns.keys, columns.values, strict=True) if key]
+
+
+def state_key(log_id: int, key: bytes) -> bytes:
+    """Return the row of a record's key."""
+    return index.STATE + bytes((log_id,)) + key
+
+
+def state(transaction: lmdb.Transaction, log_id: int, key: bytes) -> bytes | None:
+    """Return the last value of a key, published or not."""
+    return index.get(transaction, state_key(log_id, key))
+
+
+def states(
+    transaction: lmdb.Transaction, log_id: int, prefix: bytes, after: bytes = b""
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield keys that begin with `prefix` and are greater than `after`, and their last values, by key."""
+    table = state_key(log_id, b"")
+    for key, value in index.rows(transaction, table + prefix, table + max(prefix, after and after + b"\0")):
+        yield key[len(table) :], value
+
+
+def has_state(transaction: lmdb.Transaction, log_id: int) -> bool:
+    """Return whether any key of a log has a value."""
+    return next(states(transaction, log_id, b""), None) is not None
+
+
+def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
+    """Return records as a batch of one of the logs 1 to 4."""
+    return native.encode(
+        [value for _, value in records], keys=[key for key, _ in records], base_timestamp=clock.now_ms()
+    )

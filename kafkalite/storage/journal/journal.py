@@ -1,0 +1,340 @@
+"""The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
+
+It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
+and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
+its file's end is killed.
+
+Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
+file system without holes, a map prevents the truncation of a removed segment, so all maps are released after a while.
+
+Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
+the journal drops it.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary, ref
+
+from kafkalite.errors import CorruptRecordError, StorePermissionError
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
+from kafkalite.system import background, clock, disk
+
+MAX_MAPS: Final = 128
+"""Segments that a process maps at one time, for all its stores: each needs a descriptor."""
+ADDRESS_SPACE_SHARE: Final = 4
+"""Under `ulimit -v`, the segments that a process maps take at most one part in this many."""
+MAX_FILES: Final = 4
+"""Segments of a store that stay open for writing."""
+COPY_BYTES: Final = 1 << 20
+RELEASE_SECONDS: Final = 2.0
+
+
+class _Map(NamedTuple):
+    """A mapped segment, which ends at byte `end` of its file.
+
+    Python's map has a descriptor of its own. So `file` is not kept open for the map, and may be gone.
+    """
+
+    file: "ref[disk.OpenFile]"
+    end: int
+    data: memoryview
+    unmapped: OpenSegment | None = None
+    """The open segment, if `data` is empty because the platform reads without a map."""
+
+    def file_size(self) -> int:
+        """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
+        file = self.file()
+        return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
+
+
+class _Maps(dict[int, _Map]):
+    """The mapped segments of one journal, by number, oldest first."""
+
+
+_all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
+"""The maps of all journals of this process."""
+
+
+class Journal:
+    """The frames of one store. It takes no locks: callers hold WRITE to write and roll, and nothing to read."""
+
+    def __init__(self, segments: Segments, store_id: bytes, *, releases_maps: bool = False) -> None:
+        self.segments = segments
+        self.store_id = store_id
+        self._releases_maps = releases_maps
+        self._release_at = 0.0
+        _all_maps[id(self)] = self._maps = _Maps()
+        self._files: dict[int, OpenSegment] = {}
+        """Segments that are open for writing: the newest of those in use."""
+
+    # Writing
+
+    def write(self, position: int, buffers: Sequence[bytes | memoryview], size: int) -> None:
+        """Write buffers of `size` bytes in total from `position` on, within one segment; raises the disk's OSError."""
+        fd, start, _held = self._files.get(position >> NUMBER_SHIFT) or self._file(position >> NUMBER_SHIFT)
+        disk.write(fd, buffers, start + (position & BYTE_MASK), size)
+
+    def _file(self, number: int) -> OpenSegment:
+        """Return a segment, open for writing. The caller holds it while it uses the descriptor."""
+        found = self._files.get(number)
+        if found is None:
+            found = self.segments.open(number, write=True)
+            while len(self._files) >= MAX_FILES:
+                self._files.pop(min(self._files, default=number), None)
+            self._files[number] = found
+        return found
+
+    def begin_segment(self, header: Header) -> None:
+        """Write the header of a prepared segment."""
+        self._maps.pop(header.number, None)
+        self.write(segment.position_of(header.number, 0), [header.encode()], segment.HEADER_SIZE)
+
+    def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
+        """Return the header of the segment that follows the journal's end at `tail`."""
+        number = segment.number_of(tail) + 1 if number is None else number
+        return Header(self.store_id, number, size, era, clock.now_ms(), tail, chain)
+
+    def flush(self, start: int, end: int) -> None:
+        """Return when all of [start, end) is on disk; raises OSError if the flush fails."""
+        first = segment.number_of(end if self.segments.is_single_file else start)
+        for number in range(first, segment.number_of(end) + 1):
+            fd, _, _held = self._file(number)
+            disk.flush(fd)
+        self.segments.root.check_exists()  # raises if the store was deleted, before anything is acknowledged
+
+    def write_again(self, start: int, end: int) -> None:
+        """Write the bytes of [start, end) again, after verifying each frame; raises `CorruptRecordError`.
+
+        After a failed flush, the page cache may hold bytes that are not on disk and that no later flush would
+        write.
+        """
+        at = start
+        while at != end:
+            found = next(self.search(at), None)
+            if found is None or found.position != at:
+                raise CorruptRecordError(f"the frame at {at:#x}, appended and not flushed, no longer verifies")
+            self.copy_over(at, found.end)
+            at = found.end
+            if found.kind == frame.END and at != end:
+                header = self.header(segment.number_of(at) + 1)
+                self.begin_segment(header)
+                at = header.start
+
+    def copy_over(self, start: int, end: int) -> None:
+        """Write the bytes of [start, end), within one segment, over themselves."""
+        while start < end:
+            size = min(end - start, COPY_BYTES)
+            self.write(start, [self.read(start, size)], size)
+            start += size
+
+    # Reading
+
+    def header(self, number: int) -> Header:
+        """Return the header of a segment; raises `CorruptRecordError`."""
+        start = segment.position_of(number, 0)
+        header = segment.decode_header(self.read(start, segment.HEADER_SIZE), self.store_id)
+        assert header is not None, "a map is made only of a segment with a valid header"
+        return header
+
+    def mark(self, header: Header, end: int, chain: int) -> Mark:
+        """Return the mark of a segment whose frames, by the next header, ended at `end` with `chain`."""
+        start = segment.position_of(header.number, segment.MARK_AT)
+        found = self.read(start, segment.HEADER_SIZE - segment.MARK_AT)
+        if found.strip(b"\0"):
+            for kind in (segment.REMOVED, segment.FIRST):
+                if found == segment.mark_of(header, kind, end, chain):
+                    return kind
+        return segment.IN_USE
+
+    def write_mark(self, header: Header, kind: Mark, end: int, chain: int) -> None:
+        """Write durably that the frames of a segment no longer count; see `mark`."""
+        mark = segment.mark_of(header, kind, end, chain)
+        self.write(segment.position_of(header.number, segment.MARK_AT), [mark], len(mark))
+        fd, _, _held = self._file(header.number)
+        disk.flush(fd)
+
+    def read(self, position: int, length: int) -> bytes:
+        """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
+        at = position & BYTE_MASK
+        found = self._checked(position)
+        if found.unmapped is None:
+            data = found.data[at : at + length].tobytes()
+        else:
+            fd, start, _held = found.unmapped
+            data = disk.read(fd, min(length, found.end - start - at), start + at)
+        if len(data) != length:
+            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
+        return data
+
+    def _whole(self, position: int) -> memoryview:
+        """Return all bytes of the segment that a position lies in."""
+        found = self._checked(position)
+        if found.unmapped is None:
+            return found.data
+        fd, start, _held = found.unmapped
+        return disk.map_read_only(fd, start, found.end - start)
+
+    def _checked(self, position: int) -> _Map:
+        """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
+        found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
+        if found.file_size() < found.end:
+            if found.unmapped is not None and segment.is_stub(found.unmapped[0]):
+                return self._map(position)
+            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
+        return found
+
+    def _map(self, position: int) -> _Map:
+        number = segment.number_of(position)
+        try:
+            fd, start, file = self._file(number)
+        except FileNotFoundError as error:
+            raise CorruptRecordError(f"segment {number} is missing") from error
+        except StorePermissionError:
+            fd, start, file = self.segments.open(number, write=False)
+        header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
+        if header is None or header.number != number:
+            raise CorruptRecordError(f"segment {number} has no valid header")
+        if not (self.segments.is_single_file or disk.MAPS_PIN_SPACE):
+            segment.prevent_truncation(fd)
+        size = min(header.size, disk.file_size(fd) - start)
+        if size < header.size and not segment.is_stub(fd):
+            raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
+        _make_room(size)
+        if disk.MAPS_PIN_SPACE:
+            found = _Map(ref(file), start + size, memoryview(b""), (fd, start, file))
+        else:
+            found = _Map(ref(file), start + size, disk.map_read_only(fd, start, size))
+        self._maps[number] = found
+        if self._releases_maps and (now := clock.monotonic()) >= self._release_at:
+            background.after(RELEASE_SECONDS, self._release)
+            self._release_at = now + RELEASE_SECONDS
+        return found
+
+    # Replication
+
+    def chain_at(self, position: int, end: int, end_chain: int) -> int | None:
+        """Return the chain of a journal that ends at `end` before a position; None if no commit can end there.
+
+        Two journals of a store with the same chain at a position have the same bytes before it.
+        """
+        if position >= end:
+            return end_chain if position == end else None
+        following = self._following(position, end)
+        if following is not None and position >= following.predecessor:
+            return following.predecessor_chain if position == following.predecessor else None
+        found = frame.decode(self._whole(position), segment.byte_of(position), position)
+        return found.previous if found else None
+
+    def commits(self, position: int, end: int, most: int) -> tuple[int, bytes, int]:
+        """Return the next whole commits for a replica that ends at `position`: where they begin, their bytes, and their
+        end.
+
+        They lie in one segment, whose header comes first if the replica does not have it. They have about `most` bytes.
+        Raises `CorruptRecordError` if the journal no longer has them.
+        """
+        start, following = position, self._following(position, end)
+        if following is not None and position == following.predecessor:
+            position, start = segment.position_of(following.number, 0), following.start
+            following = self._following(position, end)
+        stop = following.predecessor if following is not None else end
+        at = whole = start
+        while at < stop and (at - position < most or whole == start):
+            magic, _, flags, _, _, length, _, _ = frame.HEAD.unpack(self.read(at, frame.HEAD.size))
+            if magic != frame.MAGIC:
+                raise CorruptRecordError(f"the journal has no frame at {at:#x} any more")
+            at += frame.padded_size(length)
+            whole = at if flags & frame.COMMIT else whole
+        data = self.read(start, whole - start)
+        if start != position:
+            data = self.header(segment.number_of(start)).encode() + data
+        return position, data, whole
+
+    def _following(self, position: int, end: int) -> Header | None:
+        """Return the header of the next segment of a journal that ends at `end`."""
+        for number in range(segment.number_of(position) + 1, segment.number_of(end) + 1):
+            try:
+                return self.header(number)
+            except CorruptRecordError:  # numbers may have gaps
+                continue
+        return None
+
+    def frame(self, position: int, length: int) -> Frame | None:
+        """Return the frame with a batch of `length` bytes at `position`, verified; None if other bytes are there."""
+        data = self.read(position, frame.HEADER_SIZE + length)
+        found = frame.decode(data, 0, position)
+        return found if found and found.length == length else None
+
+    def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
+        """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
+        number = segment.number_of(start)
+        data = self._whole(start)
+        at = segment.byte_of(start)
+        stop = len(data) if end is None else segment.byte_of(end)
+        while at < stop:
+            found = frame.decode(data, at, segment.position_of(number, at))
+            if found is None or found.previous != previous:
+                return
+            yield found
+            if found.kind == frame.END:
+                return
+            previous, at = found.chain, segment.byte_of(found.end)
+
+    def search(self, start: int) -> Iterator[Frame]:
+        """Yield every valid frame of a segment from `start` on, whatever lies between."""
+        number = segment.number_of(start)
+        return valid_frames(self._whole(start), number, segment.byte_of(start))
+
+    def search_headless(self, extent: Extent) -> Iterator[Frame]:
+        """Yield every valid frame in a range whose segment header is damaged."""
+        fd, _, _held = self.segments.open(extent.number, write=False)
+        size = min(extent.size, max(0, disk.file_size(fd) - extent.start))
+        data = disk.map_read_only(fd, extent.start, size) if size else b""
+        return valid_frames(data, extent.number)
+
+    # Lifecycle
+
+    def forget(self, number: int) -> None:
+        """Close a segment that was removed."""
+        self._maps.pop(number, None)
+        self._files.pop(number, None)
+
+    def close(self) -> None:
+        """Close all files. Threads that still read continue with the maps that they hold."""
+        self.segments.root.close()
+        self._release()
+
+    def _release(self) -> None:
+        self._release_at = 0.0
+        self._maps.clear()
+        self._files.clear()
+
+
+def _make_room(size: int) -> None:
+    """Unmap segments until there is room for one more, of `size` bytes.
+
+    The oldest map of the journal with the most maps goes first. Each journal keeps its newest map, unless address space
+    is short.
+    """
+    journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
+    room = (disk.address_space_limit() or sys.maxsize) // ADDRESS_SPACE_SHARE - size
+    while True:
+        most = max(journals, key=len)
+        is_short = sum(len(one.data) for maps in journals for one in list(maps.values())) > room
+        if not (most and is_short) and (len(most) < 2 or sum(map(len, journals)) < MAX_MAPS):
+            return
+        for number in list(most)[:1]:  # another thread may have closed it meanwhile
+            most.pop(number, None)
+
+
+def valid_frames(data: bytes | memoryview, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:
+    """Yield every valid frame of a segment, whatever lies between."""
+    while (at := disk.find(data, frame.MAGIC, at)) >= 0:
+        found = None
+        if at % frame.ALIGNMENT == 0:
+            found = frame.decode(data, at, segment.position_of(number, at))
+        if found:
+            yield found
+        at = segment.byte_of(found.end) if found else at + 1

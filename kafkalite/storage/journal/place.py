@@ -1,0 +1,157 @@
+"""A store's location: its layout and the names of its files, from the path passed by the user.
+
+data/superblock                    shop.klite              superblock, then segments one after another
+data/000…01.segment …
+data/index, data/index-lock        shop.klite-index, shop.klite-index-lock
+data/index-checkpoint              shop.klite-index-checkpoint
+data/index-upload-ID               shop.klite-index-upload-ID
+data/run/                          shop.klite-run/
+"""
+
+import glob
+import os.path
+import re
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kafkalite.config import without_login
+from kafkalite.errors import ConfigError
+from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
+from kafkalite.system import disk, permissions
+from kafkalite.system.access import Access
+
+SUPERBLOCK_NAME: Final = "superblock"
+BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
+"""The format of `bootstrap.servers` in Kafka clients."""
+URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+(:[^/\\]*)?@[\w.-]+:")
+"""The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
+
+
+class Place(NamedTuple):
+    """Where the files of a store are. `file` holds the locks, and identifies the store."""
+
+    path: Path
+    file: Path
+    index: Path  # type: ignore[assignment]  # a place is no tuple to search
+    run: Path
+    is_directory: bool
+
+    @property
+    def directory(self) -> Path:
+        """The directory that the store's files are entries of."""
+        return self.file.parent
+
+    @property
+    def index_lock(self) -> Path:
+        return self.index.with_name(self.index.name + "-lock")
+
+    @property
+    def new_index(self) -> Path:
+        """The name of an index while it is built."""
+        return self.index.with_name(self.index.name + "-new")
+
+    @property
+    def checkpoint(self) -> Path:
+        return self.index.with_name(self.index.name + "-checkpoint")
+
+    def upload_state(self, destination: str) -> Path:
+        """Return the file of one continuous backup: see `storage.journal.upload_state`."""
+        return self.index.with_name(f"{self.index.name}-upload-{destination}")
+
+    def upload_states(self) -> list[Path]:
+        """Return the files of all continuous backups."""
+        return sorted(self.directory.glob(glob.escape(self.upload_state("").name) + "[0-9a-f]" * 16))
+
+    @property
+    def replacement(self) -> Path:
+        """The path of a store while a vacuum or a repair builds it: see `storage.journal.replacement`."""
+        return Path(f"{self.path}.replacing")
+
+    @property
+    def intent(self) -> Path:
+        """The file that exists while `replacement` takes the store's place."""
+        return Path(f"{self.path}.replacing-intent")
+
+    @property
+    def vacuumed(self) -> Path:
+        """The name of a single file after a vacuum has replaced it, until it is removed."""
+        return Path(f"{self.path}.replaced")
+
+    def access(self) -> Access:
+        """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
+        if not self.is_directory:
+            return disk.access_of(self.file)
+        directory = disk.access_of(self.path)
+        try:
+            return permissions.of_directory_store(directory, disk.access_of(self.file))
+        except FileNotFoundError:  # a damaged store: its segments had the superblock's access
+            return permissions.of_directory_store(
+                directory, disk.access_of(min(self.path.iterdir(), default=self.path))
+            )
+
+    def correct_access(self, access: Access) -> None:
+        """Apply these permissions to the store's existing files, as far as this user is allowed to."""
+        files = [self.index, self.index_lock, self.checkpoint, self.run, *self.upload_states()]
+        if self.is_directory:
+            files += self.path.glob("*.segment")
+            own = disk.access_of(self.file)
+            if (own.mode ^ access.mode) & 0o066 or own[1:] != access[1:]:  # a read-only one stays read-only
+                files.append(self.file)
+        for path in files:
+            permissions.correct(path, access)
+
+    def segments(self, store_id: bytes | None) -> Segments:
+        """Return the segments of the store with this id, or of any store when the id is None. The store's file must
+        exist.
+        """
+        return (DirectorySegments if self.is_directory else SingleFileSegments)(self.file, store_id)
+
+
+def resolve(target: str | os.PathLike[str]) -> Place:
+    """Find the store that a path refers to. A directory store: an existing directory, or a path that ends in a
+    separator or has no suffix. Any other path is a single file. Links are followed, so two names of a store resolve to
+    the same location.
+
+    Raises `ConfigError` for an empty path, a URL, and the address of a Kafka cluster.
+    """
+    text = os.fspath(target)
+    if not text:
+        raise ConfigError("the path '' is empty: pass a file, a directory, or ':memory:'")
+    if problem := disk.path_problem(text):
+        _refuse_non_path(text)
+        raise ConfigError(f"{text!r} is not a valid path, because {problem}: choose another one")
+    path = Path(os.path.realpath(text))
+    exists = disk.exists(path)
+    if "://" in text or not exists:
+        _refuse_non_path(text)
+    # In this order, the answer stays the same if another process creates the store meanwhile.
+    return place_at(path, is_directory=path.is_dir() if exists else text.endswith(("/", os.sep)) or not path.suffix)
+
+
+def place_at(path: Path, *, is_directory: bool) -> Place:
+    """Return the place at a path that kafkalite has derived from a store's. Unlike `resolve`, this follows no link."""
+    if is_directory:
+        return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
+    return Place(
+        path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False
+    )
+
+
+def _refuse_non_path(text: str) -> None:
+    """Refuse what would silently become a local directory with a strange name."""
+    shown = without_login(text)
+    if text.startswith("kafka://"):
+        raise ConfigError(f"{shown!r} is a Kafka cluster, and this works only on a local store: pass a path")
+    if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
+        hosts = text if BOOTSTRAP.fullmatch(text) else shown.removeprefix("kafka:").lstrip("/\\")
+        raise ConfigError(
+            f"{shown!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
+            f"or './{shown}' for a directory"
+        )
+    if URL.match(text) or "://" in text:
+        raise ConfigError(
+            f"{shown!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
+            "(TLS and SASL are chosen by security_protocol)"
+        )
+    if text.startswith(("~/", f"~{os.sep}")):
+        raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")

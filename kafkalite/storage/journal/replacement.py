@@ -1,0 +1,139 @@
+"""Replacing a closed store by another one, as vacuum and repair do, without an atomic exchange of names.
+
+The new store is complete and on disk as NAME.replacing. The directory is flushed after each of the first three steps:
+
+    1  the empty file NAME.replacing-intent is created and locked; then the old store's file is closed
+    2  the old store is renamed, and then the index of a single file
+    3  NAME.replacing is renamed to NAME
+    4  after a vacuum, the old store is removed; then the intent file is
+
+Any process that finds an intent file waits for its lock, and finishes the work. If NAME is missing, it performs step 3.
+Otherwise step 2 has not happened, or step 3 has. So it never displaces a store, whatever a user has put there.
+
+Windows cannot rename a directory with an open file, so the store's own locks are released before step 2, and the intent
+file excludes other processes instead. It is created under RECOVER, and whoever acquires RECOVER checks `is_current`.
+"""
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from kafkalite.errors import KafkaliteError, StorePermissionError
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.system import disk
+from kafkalite.system.access import Access
+from kafkalite.system.locks import FIRST_BYTE, Lock
+
+TIMEOUT: Final = 60.0
+
+
+def locate(target: str | os.PathLike[str]) -> Place:
+    """Like `resolve`, after finishing a replacement. While a store's name is missing, its layout is not known."""
+    while True:
+        place = resolve(target)
+        if not finish(place) and place == resolve(target):
+            return place
+
+
+def is_current(place: Place, fd: int) -> bool:
+    """Under RECOVER: return whether an open file is the store's, and stays that while the lock is held."""
+    return not _has_intent(place) and disk.identity(fd) == disk.path_identity(place.file)  # in this order
+
+
+def finish(place: Place) -> bool:
+    """Wait for a replacement in progress, or finish an interrupted one; return whether there was one.
+
+    Raises `StoreBusyError`, `StorePermissionError`.
+    """
+    if not _has_intent(place):
+        return False
+    try:
+        with disk.translated(f"cannot finish the replacement of {place.path}"), _intent(place, create=False) as is_left:
+            if is_left:
+                _settle(place)
+    except StorePermissionError as error:
+        raise StorePermissionError(
+            f"a vacuum or a repair of {place.path} has not finished, and this user may not finish it: open the store "
+            f"once as a user who may write to {place.intent} and its directory"
+        ) from error
+    return True
+
+
+def replace(place: Place, kept: Place, release: Callable[[], object]) -> None:
+    """Move a store to `kept`, and its replacement to its path.
+
+    The caller has sole access to the store. `release` ends that, and closes the last of its files.
+    """
+    with disk.translated(f"cannot replace {place.path}"), _intent(place, create=place.access()):
+        try:
+            disk.flush_directory(place.path.parent)
+            release()
+            disk.rename_new(place.path, kept.path)
+            if not place.is_directory and place.index.exists():
+                disk.rename(place.index, kept.index)
+        except Exception:
+            with contextlib.suppress(KafkaliteError, OSError):  # then the next process does it
+                _settle(place)
+            raise
+        _settle(place)
+
+
+def _has_intent(place: Place) -> bool:
+    return os.path.exists(place.intent)  # noqa: PTH110  (a Path raises if the name is too long)
+
+
+@contextlib.contextmanager
+def _intent(place: Place, *, create: bool | Access) -> Iterator[bool]:
+    """Lock the intent file for a block. Without `create`, provide False if it is gone."""
+    while create or _has_intent(place):
+        try:
+            fd = disk.open_file(place.intent, write=True, create=create)
+        except FileNotFoundError:
+            if create:
+                raise
+            break
+        lock = Lock("store's replacement", disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
+        try:
+            lock.take(TIMEOUT)
+            if disk.identity(fd) == disk.path_identity(place.intent):
+                yield True
+                return
+        finally:
+            lock.release()  # a child that was forked meanwhile has the descriptor and its lock
+            disk.close(fd)
+    yield False
+
+
+def _settle(place: Place) -> None:
+    """Perform the steps after the second, holding the lock of the intent file."""
+    if place.replacement.exists() and _vacate(place):
+        disk.flush_directory(place.path.parent)
+        disk.rename_new(place.replacement, place.path)
+    disk.flush_directory(place.path.parent)
+    if place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists():
+        remove_vacuumed(place)
+    disk.unlink(place.intent)
+
+
+def remove_vacuumed(place: Place) -> None:
+    """Remove the single file that a vacuum has replaced, and its index."""
+    for suffix in ("-index", "-index-lock", ""):
+        disk.unlink(Path(f"{place.vacuumed}{suffix}"))
+
+
+def _vacate(place: Place) -> bool:
+    """Return whether the store's path is free, after removing an empty file or directory there.
+
+    That is the first step of a creation, which gets no further while the intent file exists.
+    """
+    is_directory = place.path.is_dir()
+    file = place.path / SUPERBLOCK_NAME if is_directory else place.path
+    if disk.path_size(file) or (is_directory and any(entry != file for entry in place.path.iterdir())):
+        return False
+    if file.exists():
+        disk.unlink(file)
+    if is_directory:
+        disk.remove_directory(place.path)
+    return True

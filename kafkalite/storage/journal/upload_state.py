@@ -1,0 +1,105 @@
+"""Upload state: what a continuous backup still needs of a store, in a file that all processes read.
+
+The uploader may be another process than the cleaner, and may be dead. So it keeps one small file per destination next
+to the index (`Place.upload_state`), which outlives it. Big-endian:
+
+    at  size  field
+     0    16  store id    the file of another store has no effect
+    16     8  needed      the cleaner keeps the segments from this position on; 0 for none
+    24     8  max bytes   unless it would keep more than this
+    32     8  uploaded    position up to which the backup can be restored; 0 if it does not have this journal
+    40     8  time        ms since 1970 UTC: the backup has everything that was committed before
+    48     8  checksum    XXH3 of bytes 0 to 48
+
+The file is overwritten in place, and never flushed. Nothing relies on it: an uploader that finds a segment missing
+begins a new generation.
+"""
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple
+
+from kafkalite.errors import StorePermissionError
+from kafkalite.formats.records.checksum import hash64
+from kafkalite.log import log
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.place import Place
+from kafkalite.system import clock, disk
+from kafkalite.system.access import Access
+
+_LAYOUT: Final = Struct(">16sQQQq")
+SIZE: Final = _LAYOUT.size + 8
+READ_ATTEMPTS: Final = 3
+"""A read may overlap a write."""
+
+
+class UploadState(NamedTuple):
+    """The fields of the layout in order."""
+
+    store_id: bytes
+    needed: int
+    max_bytes: int
+    uploaded: int
+    time_ms: int
+
+
+def write(path: Path, state: UploadState, access: Access) -> None:
+    fields = _LAYOUT.pack(*state)
+    fd = disk.open_file(path, write=True, create=access)
+    try:
+        with disk.translated(f"cannot write {path}"):
+            disk.write(fd, [fields + hash64(fields).to_bytes(8)], 0, SIZE)
+    finally:
+        disk.close(fd)
+
+
+def read(path: Path, store_id: bytes) -> UploadState | None:
+    """Return the state in a file; None if it is missing, damaged, or of another store."""
+    with contextlib.suppress(FileNotFoundError, StorePermissionError):
+        file = disk.OpenFile(disk.open_file(path, write=False))
+        for _ in range(READ_ATTEMPTS):
+            data = disk.read(file.fd, SIZE, 0)
+            if data[_LAYOUT.size :] == hash64(data[: _LAYOUT.size]).to_bytes(8) and data.startswith(store_id):
+                return UploadState(*_LAYOUT.unpack_from(data))
+    return None
+
+
+def _states(place: Place, store_id: bytes) -> Iterator[tuple[Path, UploadState]]:
+    for path in place.upload_states():
+        if state := read(path, store_id):
+            yield path, state
+
+
+def retained(place: Place, store_id: bytes, dead: Mapping[int, int]) -> set[int]:
+    """Return the segments that the cleaner keeps for uploaders. `dead` has the sizes of those that it could free."""
+    kept = set[int]()
+    for path, state in _states(place, store_id):
+        needed = [number for number in dead if state.needed and number >= segment.number_of(state.needed)]
+        if sum(dead[number] for number in needed) <= state.max_bytes:
+            kept.update(needed)
+        else:
+            log().warning(
+                "a continuous backup of %s lags so far that more than %d bytes of deleted records were kept for it. "
+                "They are freed, and it will need a new snapshot. If that backup is no longer used, delete %s",
+                place.path, state.max_bytes, path,
+            )  # fmt: skip
+    return kept
+
+
+def lag(place: Place, store_id: bytes, tail: int, sizes: Mapping[int, int]) -> tuple[float, int] | tuple[None, None]:
+    """Return upper bounds of the seconds and bytes that the most outdated backup lacks; None without a backup.
+
+    `sizes` has the size of each segment in use.
+    """
+    behind = [state for _, state in _states(place, store_id)]
+    if not behind:
+        return None, None
+    behind = [state for state in behind if state.uploaded != tail]
+    if not behind:
+        return 0.0, 0
+    start = min(state.uploaded if state.uploaded < tail else 0 for state in behind)
+    ranges = ((segment.position_of(number, 0), size) for number, size in sizes.items())
+    missing = sum(max(0, min(first + size, tail) - max(first, start)) for first, size in ranges)
+    return max(0, clock.now_ms() - min(state.time_ms for state in behind)) / 1000, missing

@@ -1,1 +1,0 @@
-"""Check, repair, back up, clean and copy a store. Only the public API imports this package."""

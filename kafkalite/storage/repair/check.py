@@ -1,0 +1,512 @@
+"""Check: prove that a store's index matches its journal, even while the store is in use.
+
+INV-1: what lies before `published` is in the index, readable, and passes its checksums. INV-2: offsets have no gaps.
+INV-3: the derived tables are a function of the journal. The check reads the journal from end to end, derives the tables
+again into a temporary index, and compares both row by row. Offsets without records must be known as lost: a repair
+leaves the fact `["lost", log]` in log 0.
+
+Other processes may continue; only the cleaner waits. What lies before the tail never changes, so the check reads the
+journal without holding a transaction of the index. Then it reads what was appended meanwhile, until little is left. It
+reads that last part and compares the small tables in one short snapshot. The batches only grow, so it compares them a
+few thousand in a snapshot, and skips new ones. It compares the keys of topics with a key index in the same way.
+
+`check_journal` does the same for a closed store, without its index, as a rebuild would read it.
+"""
+
+import contextlib
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import lmdb
+import msgpack
+
+from kafkalite.errors import CorruptRecordError, KafkaliteError
+from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
+from kafkalite.model import Progress
+from kafkalite.storage import recovery
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.frame import BATCH, END, Frame
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.opening import is_trusted
+from kafkalite.storage.recovery import Derivation, Scan, SegmentPath
+from kafkalite.storage.recovery import End as Boundary
+from kafkalite.storage.repair import damaged_files as wreck
+from kafkalite.storage.repair import salvage
+from kafkalite.storage.repair.salvage import Lost, Owners, Salvage
+from kafkalite.system import disk
+from kafkalite.system.locks import CleanerLock
+
+MAX_PROBLEMS: Final = 100
+MAX_ROUNDS: Final = 20
+CATCH_UP_BYTES: Final = 1 << 20
+ROWS_PER_SNAPSHOT: Final = 4096
+PROGRESS_BYTES: Final = 1 << 20
+PROBE_TIMEOUT: Final = 3600.0
+CLEANER_TIMEOUT: Final = 60.0
+TABLE_NAMES: Final = {
+    index.BATCHES: "batches",
+    index.LOGS: "logs",
+    index.PRODUCERS: "producers",
+    index.TOPICS: "topics",
+    index.SEGMENTS: "segments",
+    index.CATALOG: "catalog",
+    index.STATE: "state",
+    index.KEYS: "keys",
+}
+LARGE_TABLES: Final = (index.BATCHES, index.KEYS)
+SMALL_TABLES: Final = tuple(table for table in TABLE_NAMES if table not in LARGE_TABLES)
+
+Row = tuple[bytes, bytes]
+
+
+@dataclass(slots=True)
+class Report:
+    """The result of a check. `ok` is true if no problems were found.
+
+    Attributes:
+        problems: One description per problem found.
+        segments: The number of journal segments read.
+        frames: The number of record batches read.
+        records: The number of records in those batches.
+        bytes: The size of those batches in bytes.
+        rows: The number of index rows.
+        topics: The number of topics.
+        logs: The number of partitions with records, including internal ones.
+        lost: Offset ranges that an earlier repair discarded. They do not count as problems.
+        notes: Data that belongs to no topic: prepared segments, deleted topics, unrelated files.
+        cannot_open: The reason why the store cannot be opened, or "" if it can.
+    """
+
+    segments: int = 0
+    frames: int = 0
+    records: int = 0
+    bytes: int = 0
+    rows: int = 0
+    topics: int = 0
+    logs: int = 0
+    problems: list[str] = field(default_factory=list)
+    lost: list[Lost] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    cannot_open: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """Whether the check found no problems."""
+        return not self.problems
+
+    def __str__(self) -> str:
+        looked_at = (
+            f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
+            f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
+        )
+        lost = [f"lost, and discarded by a repair: {one}" for one in self.lost]
+        if self.ok:
+            return "\n".join([f"ok: {looked_at}", *lost])
+        return "\n".join([f"{len(self.problems)} problems in {looked_at}:", *self.problems, *lost])
+
+
+def check_open_store(engine: Engine, progress: Progress | None = None) -> Report:
+    """`check` for a store that this process has open."""
+    engine.use()
+    return check(engine.index, engine.journal, engine.here(), progress)
+
+
+def check(environment: Index, journal: Journal, place: Place | None = None, progress: Progress | None = None) -> Report:
+    """Check an open store, while other processes append. With `place`, also check the files around the journal."""
+    report = Report()
+    with contextlib.ExitStack() as stack:
+        if place is not None:
+            stack.enter_context(CleanerLock(place.file, shared=True, timeout=CLEANER_TIMEOUT))
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-"))
+        derived = Index(Path(directory) / "index", create=True)
+        try:
+            _Comparison(environment, journal, derived, report, progress).run(place)
+        finally:
+            derived.close()
+    if place is not None:
+        _check_files(place, journal, report)
+    return report
+
+
+def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> Report:
+    """Check the journal of a closed store without its index, as a rebuild would read it.
+
+    Raises the errors of a rebuild: `CorruptRecordError`, `StoreVersionError`.
+    """
+    report = Report()
+    journal = Journal(place.segments(found.store_id), found.store_id)
+    try:
+        sealed_at = Boundary(found.tail, found.tail_chain) if found.state is State.SEALED else None
+        path = recovery.find_path(journal, found.era_segment, sealed_at)
+        with tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory:
+            derived = Index(Path(directory) / "index", create=True)
+            try:
+                reading = _Reading(journal, derived, report, progress)
+                reading.read(path, sealed_at)
+                reading.finish()
+            finally:
+                derived.close()
+    finally:
+        journal.close()
+    return report
+
+
+def matches_index(place: Place, found: Superblock) -> list[str]:
+    """Return the problems in the index of a closed store whose journal is undamaged.
+
+    A child process reads it: LMDB has no checksums, and a process that follows damaged pages may be killed.
+    """
+    if not place.index.exists():
+        return ["the index is missing"]
+    fd = disk.open_file(place.file, write=False)
+    try:
+        if not is_trusted(place, fd, found):
+            return ["the index belongs to another store, or to an earlier state of this one"]
+    finally:
+        disk.close(fd)
+    command = [sys.executable, "-P", "-c", f"from {__name__} import probe; probe()", str(place.path)]
+    child = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROBE_TIMEOUT)  # noqa: S603
+    if child.returncode == 0:
+        return []
+    said = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
+    return said or [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
+
+
+def probe() -> None:
+    """Run in the child of `matches_index`: compare the index at the path in argv, and exit with 0 if it matches."""
+    place = resolve(sys.argv[1])
+    found, why = wreck.read_superblock(place)
+    if found is None:
+        sys.exit(f"problem: {why}")
+    journal = Journal(place.segments(found.store_id), found.store_id)
+    environment = Index(place.index, read_only=True)
+    problems = check(environment, journal).problems
+    sys.stdout.writelines(f"problem: {' '.join(line.split())}\n" for line in problems)
+    sys.exit(1 if problems else 0)
+
+
+# Reading the journal
+
+
+class _Trouble(NamedTuple):
+    """A batch whose frame is valid but that cannot be read."""
+
+    log_id: int
+    envelope: Envelope
+    position: int
+    why: str
+
+
+class _Reading:
+    """The journal, read and derived into an empty index, with its problems by topic."""
+
+    def __init__(self, journal: Journal, derived: Index, report: Report, progress: Progress | None) -> None:
+        self._journal = journal
+        self._derived = derived
+        self._derivation = Derivation(derived)
+        self._report = report
+        self._progress = progress
+        self._headers: list[Header] = []
+        self._troubles: list[_Trouble] = []
+        self._empty: list[tuple[int, int, int]] = []
+        self._done = self._said = self._total = 0
+        self.end = Boundary(0, 0)
+        self.removed: set[int] = set()
+        """Segments of the path whose frames were removed."""
+        self.first = 0
+        """The first segment of the path."""
+
+    @property
+    def ends(self) -> Mapping[int, int]:
+        """The end offset of each log."""
+        return self._derivation.ends
+
+    def read(self, path: SegmentPath, end: Boundary | None) -> None:
+        """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
+        starts = [segment.byte_of(header.predecessor) for header in path.headers[1:]]
+        self._total = sum(starts) + (segment.byte_of(end.position) if end else path.headers[-1].size)
+        scan = Scan(self._journal, path, end)
+        for found in scan.frames():
+            self._add(found)
+        self._headers += [header for header, _ in scan.entered]
+        self.removed = {header.number for header in scan.removed}
+        self.first = path.headers[0].number
+        self._report.segments = len(self._headers)
+        self.end = scan.end
+        self._report_progress(self._total)
+
+    def read_on(self, end: Boundary) -> None:
+        """Read what was appended since; raises `CorruptRecordError`."""
+        while self.end != end:
+            before = self.end
+            for found in self._journal.frames(*self.end):
+                self.end = Boundary(found.end, found.chain)
+                if found.kind == BATCH:
+                    self._add(found)
+                if found.kind == END:
+                    header = self._journal.header(segment.number_of(self.end.position) + 1)
+                    if (header.predecessor, header.predecessor_chain) != self.end:
+                        raise CorruptRecordError(f"segment {header.number} does not follow {self.end.position:#x}")
+                    self._headers.append(header)
+                    self._report.segments += 1
+                    self.end = Boundary(header.start, header.checksum)
+                    break
+                if self.end == end:
+                    break
+            if self.end == before:
+                raise CorruptRecordError(f"the journal can be followed only to {before.position:#x}")
+
+    def _add(self, found: Frame) -> None:
+        report = self._report
+        envelope = self._derivation.add(found)
+        report.frames += 1
+        report.bytes += found.length
+        why = salvage.trouble(found.batch)
+        if why:
+            self._troubles.append(_Trouble(found.log_id, envelope, found.position, why))
+        else:
+            report.records += envelope.count
+        if not envelope.count and not envelope.attributes & DELETE_HORIZON:  # compaction leaves empty batches as well
+            self._empty.append((found.log_id, envelope.base_offset, envelope.last_offset))
+        self._report_progress(found.end - found.position)
+
+    def _report_progress(self, size: int) -> None:
+        self._done = min(self._done + size, self._total)
+        if self._progress is not None and (self._done - self._said >= PROGRESS_BYTES or self._done == self._total):
+            self._said = self._done
+            self._progress(self._done, self._total)
+
+    def finish(self) -> None:
+        """Once the tables are complete, compute the totals and report the problems."""
+        self._derivation.finish(self._headers)
+        report = self._report
+        with self._derived.reading, self._derived.snapshot() as transaction:
+            report.topics, owners = _topics(transaction)
+            known_lost = _known_lost(transaction)
+            removed = Removed(transaction)
+        report.logs = len(self._derivation.ends)
+        for log_id, envelope, position, why in self._troubles:
+            where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
+            offsets = owners.named(Lost(log_id, envelope.base_offset, envelope.last_offset))
+            report.problems.append(f"{offsets}, {where}: {why}")
+        for log_id, first, last in self._empty:
+            is_removed = removed.is_deleted(log_id) or last < removed.starts.get(log_id, 0)
+            if not is_removed and not any(start <= first and last < end for start, end in known_lost.get(log_id, [])):
+                report.problems.append(
+                    f"{owners.named(Lost(log_id, first, last))} have no records, and are not recorded as lost"
+                )
+        report.lost += [
+            owners.named(Lost(log_id, start, end - 1))
+            for log_id, ranges in sorted(known_lost.items())
+            for start, end in ranges
+        ]
+        ownerless = [one for one in self._derivation.ends if removed.is_deleted(one)]
+        if ownerless:
+            report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space has not been reclaimed yet")
+
+
+def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
+    """Return the number of topics, and which topic each log belongs to."""
+    owners, count = Owners(), 0
+    for key, value in index.rows(transaction, index.TOPICS):
+        owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
+        count += 1
+    return count, owners
+
+
+def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
+    """Return the offsets of each log that a repair discarded: [first, end]."""
+    found = {}
+    for row, value in index.rows(transaction, index.CATALOG):
+        if row[1:2] >= b"\x80":  # a packed key; facts with a name in the index have text keys
+            key = msgpack.unpackb(row[1:])
+            if key[0] == "lost":
+                found[key[1]] = msgpack.unpackb(value)
+    return found
+
+
+# Comparing
+
+
+class _Comparison:
+    """Compares an index in use with the one derived from the journal."""
+
+    def __init__(
+        self, environment: Index, journal: Journal, derived: Index, report: Report, progress: Progress | None
+    ) -> None:
+        self._environment = environment
+        self._journal = journal
+        self._derived = derived
+        self._report = report
+        self._reading = _Reading(journal, derived, report, progress)
+
+    def run(self, place: Place | None) -> None:
+        """Compare everything. If the journal is damaged, locate the damage instead."""
+        end = Boundary(0, 0)
+        try:
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                positions = index.read_positions(transaction)
+            _check_order(positions, self._report)
+            end = Boundary(positions.tail, positions.chain)
+            self._reading.read(recovery.whole_path(self._journal, positions.tail), end)
+            end = self._catch_up()
+        except CorruptRecordError as error:
+            self._report.problems.append(str(error))
+            if place is not None:
+                _locate(place, end, self._report)
+            return
+        self._compare(index.BATCHES, self._batches(end))
+        key_index.derive(self._derived, self._journal, {})
+        self._compare(index.KEYS, self._keys())
+
+    def _catch_up(self) -> Boundary:
+        """Read what was appended meanwhile. When little is left, compare all tables but the batches at that moment."""
+        for number in range(MAX_ROUNDS + 1):
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                positions = index.read_positions(transaction)
+                end = Boundary(positions.tail, positions.chain)
+                if number == MAX_ROUNDS or end.position - self._reading.end.position < CATCH_UP_BYTES:
+                    self._reading.read_on(end)
+                    self._reading.finish()
+                    for table in SMALL_TABLES:
+                        rows = index.rows(transaction, table)
+                        self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
+                    return end
+            self._reading.read_on(end)
+        raise AssertionError("the last round returns")
+
+    def _is_segment(self, row: Row) -> bool:
+        """Return whether a segment still exists: a killed cleaner may have left the row of a freed one."""
+        number = int.from_bytes(row[0][1:], "big")
+        return number >= self._reading.first and number not in self._reading.removed
+
+    def _batches(self, end: Boundary) -> Iterator[Row]:
+        """Yield the rows of batches, without those that were appended since."""
+        for key, value, tail in self._rows(index.BATCHES):
+            position = int.from_bytes(value[:8], "big")
+            if not end.position <= position < tail:
+                yield key, value
+
+    def _keys(self) -> Iterator[Row]:
+        """Yield the rows of keys. For a key that was updated during the check, the expected row is used."""
+        ends = self._reading.ends
+        with self._derived.begin() as derived:
+            for key, value, _ in self._rows(index.KEYS):
+                is_newer = key_index.offset_of(value) >= ends.get(int.from_bytes(key[1:5], "big"), 0)
+                row = index.get(derived, key) if is_newer else value
+                if row is not None:
+                    yield key, row
+
+    def _rows(self, table: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+        """Yield the rows of a large table, each with the journal's tail at that moment, read in short snapshots."""
+        start = table
+        while True:
+            with self._environment.reading, self._environment.snapshot() as transaction:
+                tail = index.read_positions(transaction).tail
+                rows = list(islice(index.rows(transaction, table, start), ROWS_PER_SNAPSHOT))
+            for key, value in rows:
+                yield key, value, tail
+            if len(rows) < ROWS_PER_SNAPSHOT:
+                return
+            start = rows[-1][0] + b"\0"
+
+    def _compare(self, table: bytes, actual: Iterator[Row]) -> None:
+        """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
+        problems = self._report.problems
+        with self._derived.begin() as derived:
+            removed = Removed(derived)
+            expected = _effective(index.rows(derived, table), removed)
+            differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
+            problems += islice(differences, max(0, MAX_PROBLEMS - len(problems)))
+
+
+def _effective(rows: Iterator[Row], removed: Removed) -> Iterator[Row]:
+    """Yield the rows that have an effect."""
+    for key, value in rows:
+        effect = removed.effect(key, value)
+        if effect is not None:
+            yield key, effect
+
+
+def _check_order(positions: Positions, report: Report) -> None:
+    if not positions.durable <= positions.tail >= positions.published:
+        report.problems.append(f"the positions are out of order: {positions}")
+
+
+def _locate(place: Place, end: Boundary, report: Report) -> None:
+    """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
+    found = Salvage(place, end)
+    for _ in found.commits():
+        pass
+    found.closing()
+    report.segments, report.frames, report.records = len(found.path), found.batches, found.records
+    report.bytes = found.bytes
+    report.problems += [f"damaged: {one}" for one in found.damages]
+    report.problems += [f"unreadable: {one}" for one in found.lost]
+    report.problems.append(
+        "the undamaged records remain readable; close the store and run `kafkalite repair` to discard the unreadable "
+        "ones"
+    )
+    del report.problems[MAX_PROBLEMS:]
+
+
+def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], report: Report) -> Iterator[str]:
+    """Compare two sorted sequences of rows."""
+    have, want = next(actual, None), next(expected, None)
+    while have or want:
+        report.rows += 1
+        if have == want:
+            have, want = next(actual, None), next(expected, None)
+        elif want is None or (have is not None and have[0] < want[0]):
+            assert have is not None
+            yield f"index, {name}: the row {have[0].hex()} is not in the journal"
+            have = next(actual, None)
+        elif have is None or want[0] < have[0]:
+            yield f"index, {name}: the row {want[0].hex()} is missing"
+            want = next(expected, None)
+        else:
+            yield f"index, {name}: the row {have[0].hex()} is {have[1].hex()}, the journal says {want[1].hex()}"
+            have, want = next(actual, None), next(expected, None)
+
+
+# The files around the journal
+
+
+def slot_problems(place: Place) -> list[str]:
+    """Return damage to one slot of the superblock; the other is still readable."""
+    return [
+        f"slot {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
+        for number in wreck.damaged_slots(place)
+    ]
+
+
+def _check_files(place: Place, journal: Journal, report: Report) -> None:
+    """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
+    report.problems += slot_problems(place)
+    try:
+        extents = journal.segments.extents()
+    except (KafkaliteError, OSError) as error:
+        report.problems.append(str(error))
+        return
+    for extent in extents:
+        if extent.header is None:
+            report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
+    if place.is_directory:
+        ours = {SUPERBLOCK_NAME, place.index.name, place.index_lock.name, place.checkpoint.name, place.run.name}
+        strays = sorted(path.name for path in place.path.iterdir() if path.name not in ours)
+        report.notes += [
+            f"the file {name} does not belong to the store" for name in strays if not name.endswith(".segment")
+        ]

@@ -1,0 +1,121 @@
+"""Group commit for asyncio tasks: items submitted while one batch is being committed form the next batch.
+
+One thread processes batches at a time, so items keep their order. Each item has its own outcome.
+"""
+
+import asyncio
+import threading
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from kafkalite.errors import ClosedError
+from kafkalite.system.loop.threads import COMMITS, Threads, call_in_loop
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
+"""The maximum size of a batch, unless it is a single item."""
+
+
+class _Entry(NamedTuple, Generic[T, R]):
+    item: T
+    size: int
+    future: "asyncio.Future[R]"
+
+
+class BatchQueue(Generic[T, R]):
+    """Passes items to `process` in batches, in a thread. Tasks of any event loop may share it.
+
+    `process` returns one outcome per item. An outcome that is an exception is raised in the item's task. If `process`
+    itself raises, that is the outcome of the whole batch.
+    """
+
+    def __init__(
+        self, process: Callable[[Sequence[T]], Sequence[R | BaseException]], threads: Threads, pool: str = COMMITS
+    ) -> None:
+        self._process = process
+        self._threads = threads
+        self._pool = pool
+        self.reset()
+
+    def reset(self) -> None:
+        """Start empty. Call this in a forked child: the parent processes the items that were queued."""
+        self._guard = threading.Condition(threading.Lock())
+        self._entries: deque[_Entry[T, R]] = deque()
+        self._is_running = False
+        self._scheduled_in: asyncio.AbstractEventLoop | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all items have been processed."""
+        return not self._entries and not self._is_running
+
+    def submit(self, item: T, size: int) -> "asyncio.Future[R]":
+        """Queue an item of `size` bytes, and return its future outcome. Canceling that does not withdraw the item."""
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[R] = loop.create_future()
+        with self._guard:
+            self._entries.append(_Entry(item, size, future))
+        if self._scheduled_in is not loop:
+            self._scheduled_in = loop
+            loop.call_soon(self._start)  # after the other ready tasks have submitted theirs
+        return future
+
+    def finish(self) -> None:
+        """Process every item submitted so far. This blocks: call it in a thread."""
+        with self._guard:
+            self._guard.wait_for(lambda: not self._is_running)
+            self._is_running = True
+        self._run()
+
+    def _start(self) -> None:
+        self._scheduled_in = None
+        with self._guard:
+            if self._is_running or not self._entries:
+                return
+            self._is_running = True
+        try:
+            self._threads.start(self._run, self._pool)
+        except ClosedError:  # `finish` processes the rest
+            with self._guard:
+                self._is_running = False
+                self._guard.notify_all()
+
+    def _run(self) -> None:
+        while batch := self._next_batch():
+            by_loop = defaultdict(list)
+            for entry, outcome in self._outcomes(batch):
+                by_loop[entry.future.get_loop()].append((entry.future, outcome))
+            for loop, outcomes in by_loop.items():
+                call_in_loop(loop, _resolve, outcomes)
+
+    def _outcomes(self, batch: Sequence[_Entry[T, R]]) -> Sequence[tuple[_Entry[T, R], R | BaseException]]:
+        try:
+            return list(zip(batch, self._process([entry.item for entry in batch]), strict=True))
+        except BaseException as error:  # noqa: BLE001  (raised in every task)
+            return [(entry, error) for entry in batch]
+
+    def _next_batch(self) -> list[_Entry[T, R]]:
+        """Take the next batch. An empty one ends the run."""
+        with self._guard:
+            batch: list[_Entry[T, R]] = []
+            size = 0
+            while self._entries and (not batch or size + self._entries[0].size <= MAX_BATCH_BYTES):
+                batch.append(self._entries.popleft())
+                size += batch[-1].size
+            if not batch:
+                self._is_running = False
+                self._guard.notify_all()
+        return batch
+
+
+def _resolve(outcomes: Sequence[tuple["asyncio.Future[R]", R | BaseException]]) -> None:
+    for future, outcome in outcomes:
+        if future.done():  # canceled
+            continue
+        if isinstance(outcome, BaseException):
+            future.set_exception(outcome)
+        else:
+            future.set_result(outcome)

@@ -1,0 +1,204 @@
+"""Topics as Arrow: which columns there are, and what is in them when records do not fit."""
+
+import datetime as dt
+import itertools
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pytest
+
+import kafkalite
+from kafkalite.errors import UnsupportedError
+
+pytest.importorskip("pyarrow")
+
+from kafkalite.formats.tables.chunk import from_batches
+from kafkalite.formats.tables.layout import Layout, to_bytes, to_text
+
+Open = Callable[..., kafkalite.Store]
+
+OWN = ["_key", "_partition", "_offset", "_timestamp", "_headers", "_error"]
+
+
+@dataclass
+class Order:
+    id: int
+    amount: float | None
+    at: dt.datetime
+    day: dt.date
+    price: Decimal
+    tags: list[str]
+    code: uuid.UUID | None = None
+
+
+class Paid(msgspec.Struct, tag=True):
+    id: int
+    amount: int
+
+
+class Refused(msgspec.Struct, tag=True):
+    id: int
+    amount: str
+
+
+def rows(topic: kafkalite.Topic[Any, Any], **position: Any) -> list[dict[str, Any]]:
+    return [dict(row) for row in topic.to_arrow(**position).read_all().to_pylist()]
+
+
+@pytest.fixture
+def store(open_store: Open) -> kafkalite.Store:
+    return open_store(":memory:")
+
+
+def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "price": 2, "tea": True, "note": None}, key=b"alice", headers={"a": b"1"}, timestamp_ms=1500)
+    topic.append({"id": 2, "price": 2.5, "item": {"name": "pot"}, "mixed": 1, "_key": 7, "ID": 9, "big": 2**64})
+    topic.append({"id": 3, "price": None, "mixed": "one", "": 1})
+    table = topic.to_arrow().read_all()
+    assert table.schema.names == ["id_1", "price", "tea", "note", "item", "mixed", "_key_1", "ID", "big", "_1", *OWN]
+    assert [str(table.schema.field(name).type) for name in ("id_1", "price", "tea", "item", "note")] == [
+        "int64", "double", "bool", "extension<arrow.json>", "extension<arrow.json>",
+    ]  # fmt: skip
+    first, second, third = table.to_pylist()
+    assert [first[name] for name in ("id_1", "price", "tea", "note", "item")] == [1, 2.0, True, None, None]
+    assert [first[name] for name in OWN] == [
+        "alice", 0, 0, dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [("a", "1")], None,
+    ]  # fmt: skip
+    assert [second["item"], second["mixed"], second["big"]] == ['{"name":"pot"}', "1", 2**64]
+    assert [second["id_1"], second["ID"], second["_key_1"], third["_1"], third["mixed"]] == [2, 9, 7, 1, "one"]
+
+
+def test_fields_of_a_type_are_columns_of_an_empty_topic_too(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=Order)
+    types = {field.name: str(field.type) for field in topic.to_arrow().schema}
+    assert [types[name] for name in ("id", "amount", "at", "day", "price", "tags", "code")] == [
+        "int64", "double", "timestamp[us, tz=UTC]", "date32[day]", "decimal128(38, 9)", "extension<arrow.json>",
+        "string",
+    ]  # fmt: skip
+    at = dt.datetime(2026, 3, 1, 12, tzinfo=dt.UTC)
+    topic.append(Order(1, None, at, at.date(), Decimal("1.10"), ["a"]))
+    (row,) = rows(topic)
+    assert [row[name] for name in ("id", "amount", "at", "day", "price", "tags")] == [
+        1, None, at, at.date(), Decimal("1.10"), '["a"]',
+    ]  # fmt: skip
+
+
+def test_a_union_has_the_fields_of_all_its_classes(store: kafkalite.Store) -> None:
+    topic = store.topic("events", value=kafkalite.json(Paid | Refused))
+    topic.append(Paid(1, 5))
+    topic.append(Refused(2, "none"))
+    assert [(row["type"], row["id"], row["amount"]) for row in rows(topic)] == [
+        ("Paid", 1, "5"),
+        ("Refused", 2, "none"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("value", "given", "expected"),
+    [(int, 5, 5), (str, "tea", "tea"), (None, b"\xff{", "\\xff{"), (kafkalite.MSGPACK, 1.5, "1.5")],
+)
+def test_values_without_fields_are_one_column(store: kafkalite.Store, value: Any, given: Any, expected: Any) -> None:
+    topic = store.topic("plain", key=int, value=value)
+    topic.append(given, key=7)
+    (row,) = rows(topic)
+    assert (row["_key"], row["_value"], row["_error"]) == (7, expected, None)
+    assert list(row) == [*OWN, "_value"]
+
+
+def test_other_formats_have_fields_as_well(store: kafkalite.Store) -> None:
+    topic = store.topic("packed", value=kafkalite.MSGPACK)
+    topic.append({"id": 1, "at": dt.date(2026, 3, 1)})
+    assert [(row["id"], row["at"]) for row in rows(topic)] == [(1, "2026-03-01")]
+
+
+def test_columns_hold_records_that_the_sample_misses(store: kafkalite.Store) -> None:
+    raw = store.topic("orders")
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
+    raw.append_many([b'{"id": "x", "late": 1}', b"{broken", None, b"5", b'{"id": 99999999999999999999}'])
+    raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
+    found = rows(raw, start=600, until=605)
+    assert [(row["id"], row["late"], row["_error"] is not None) for row in found] == [
+        ("x", 1, False), (None, None, True), (None, None, False), (None, None, True), ("9" * 20, None, False),
+    ]  # fmt: skip
+
+
+def test_a_later_record_that_does_not_fit_a_stream_has_an_error(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "note": None})
+    stream = topic.to_arrow(until=None)
+    stream.read_next_batch()
+    topic.append_many([{"id": 2.5, "note": 1}, {"id": 3, "late": 1}, {"id": 2**60}])
+    assert [(row["id"], row["note"], row["_error"]) for row in stream.read_next_batch().to_pylist()] == [
+        (None, "1", "'id' is 2.5, which does not fit the type BIGINT"),
+        (3, None, "the field 'late' has no column"),
+        (2**60, None, None),
+    ]
+
+
+def test_different_keys_have_different_text() -> None:
+    parts = [b"", b"\\", b"x", b"ff", b"5c", b"\xff", b"\\xff", b"\\x5c", "é".encode(), b"\xc3"]
+    for key in map(b"".join, itertools.product(parts, repeat=3)):
+        assert to_bytes(to_text(key) or "") == key
+    assert to_text(rb"C:\xml\x41\new") == r"C:\xml\x41\new"
+
+
+def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
+    topic = store.topic("hostile")
+    topic.append(
+        b'{"a\\u0000": 1, "b": 1}', key=b"\xff", headers=[("h", b"1"), ("h", b"\xfe"), ("n", None)], timestamp_ms=2**62
+    )
+    topic.append(b"[" * 100_000)
+    first, second = rows(topic)
+    assert (first["_key"], dict(first["_headers"]), first["_timestamp"].year) == (
+        "\\xff",
+        {"h": "\\xfe", "n": None},
+        9999,
+    )
+    assert list(first) == ["a_1", "b", *OWN]
+    assert second["_error"]
+
+
+def test_a_stream_can_follow(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1})
+    stream = topic.to_arrow(until=None)
+    assert stream.read_next_batch().to_pylist()[0]["id"] == 1
+    topic.append({"id": 2})
+    assert stream.read_next_batch().to_pylist()[0]["id"] == 2
+
+
+def test_a_large_topic_comes_in_chunks(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 50)
+    topic = store.topic("orders", partitions=3, value=kafkalite.JSON)
+    for start in range(0, 300, 30):
+        topic.append_many([{"id": number} for number in range(start, start + 30)])
+    batches = list(topic.to_arrow())
+    assert len(batches) > 2
+    assert sorted(row["id"] for batch in batches for row in batch.to_pylist()) == list(range(300))
+
+
+def test_without_the_extra_the_error_says_how_to_get_it(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
+    monkeypatch.delitem(__import__("sys").modules, "kafkalite.api.export.arrow", raising=False)
+    with pytest.raises(UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
+        store.topic("orders").to_arrow()
+
+
+def test_only_the_fields_that_are_asked_for_are_decoded(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append({"id": 1, "other": 2})
+    raw = store.topic("orders")
+    layout = Layout(store, "orders", (topic.key_serde, topic.value_serde))
+    (chunk,) = from_batches(raw.batches())
+    layout.learn(chunk)
+    raw.append(b'{"id": 2, "other": "text"}')
+    (chunk,) = from_batches(raw.batches())
+    assert layout.read(chunk, ["id"]).batch.to_pylist() == [{"id": 1}, {"id": 2}]
+    assert layout.types()["other"] == "BIGINT"

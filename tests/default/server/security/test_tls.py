@@ -1,0 +1,56 @@
+"""TLS: certificates and keys that the server takes, and why it refuses others."""
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from kafkalite.errors import ConfigError
+from kafkalite.server.security.tls import server_context
+
+CA = trustme.CA()
+START = datetime(2000, 1, 1, tzinfo=UTC)
+
+
+@pytest.fixture
+def issue(tmp_path: Path) -> Callable[..., Path]:
+    """Writes a certificate and its key into one file."""
+
+    def issue(name: str, **settings: Any) -> Path:
+        found = CA.issue_cert("localhost", **settings)
+        found.private_key_and_cert_chain_pem.write_to_path(str(tmp_path / name))
+        return tmp_path / name
+
+    return issue
+
+
+def test_certificate_and_key_may_share_a_file(issue: Callable[..., Path]) -> None:
+    assert server_context(issue("both.pem"))
+
+
+@pytest.mark.parametrize(
+    ("dates", "reason"),
+    [
+        ({"not_before": START, "not_after": datetime(2001, 1, 1, tzinfo=UTC)}, "has expired"),
+        ({"not_before": datetime(2090, 1, 1, tzinfo=UTC), "not_after": datetime(2091, 1, 1, tzinfo=UTC)}, "not yet"),
+    ],
+)
+def test_a_certificate_that_clients_refuse_is_refused(
+    issue: Callable[..., Path], dates: dict[str, datetime], reason: str
+) -> None:
+    with pytest.raises(ConfigError, match=rf"old\.pem': certificate .*{reason}"):
+        server_context(issue("old.pem", **dates))
+
+
+def test_files_that_do_not_fit_are_named(issue: Callable[..., Path], tmp_path: Path) -> None:
+    mine, other = issue("mine.pem"), issue("other.pem")
+    with pytest.raises(ConfigError, match=r"other\.pem' does not belong to the certificate in .*mine\.pem"):
+        server_context(mine, other)
+    (tmp_path / "text.pem").write_text("no certificate")
+    with pytest.raises(ConfigError, match=r"text\.pem' cannot be used: they are not in PEM"):
+        server_context(tmp_path / "text.pem")
+    with pytest.raises(FileNotFoundError, match=r"none\.pem"):
+        server_context(mine, tmp_path / "none.pem")

@@ -1,0 +1,135 @@
+"""Rows of the key index: built while others append, refused for misplaced keys, checked, deleted when stale."""
+
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import Store
+from kafkalite.api.store import engine_of
+from kafkalite.errors import InvalidPartitionsError, TopicSettingsError
+from kafkalite.storage.cleaner.key_rows import delete_stale
+from kafkalite.storage.index import index, key_index
+from kafkalite.storage.repair import check
+from tests.default.storage.kit import Fault, Killed, abandon
+
+OpenStore = Callable[..., Store]
+
+
+@pytest.fixture
+def store(open_store: OpenStore, path: Path) -> Store:
+    return open_store(path)
+
+
+def rows(store: Store) -> int:
+    engine = engine_of(store)
+    with engine.reading, engine.snapshot() as transaction:
+        return sum(1 for _ in index.rows(transaction, index.KEYS))
+
+
+def test_an_index_is_built_while_others_append(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_index, "WRITE_SECONDS", 0)  # a batch in each step
+    topic = store.topic("t", partitions=2)
+    for number in range(100):
+        topic.append(b"%d" % number, key=b"%d" % (number % 10))
+    is_over = threading.Event()
+
+    def append() -> None:
+        while not is_over.is_set():
+            topic.append(b"late", key=b"%d" % topic.end_offsets()[0])
+
+    writer = threading.Thread(target=append)
+    writer.start()
+    try:
+        topic.alter(key_index=True)
+    finally:
+        is_over.set()
+        writer.join()
+    assert store.check().ok
+    for record in topic.items():
+        assert record.key is not None
+        assert [one.offset for one in topic.read(key=record.key)][-1] == record.offset
+
+
+def test_a_build_that_was_killed_leaves_nothing_that_counts(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path)
+    topic = store.topic("t")
+    topic.append_many([b"1", b"2"], keys=[b"a", b"b"])
+    with Fault(0) as counted:
+        topic.alter(key_index=True)
+    topic.alter(key_index=False)
+    for step in range(1, len(counted.steps) + 1):
+        with pytest.raises(Killed), Fault(step):
+            topic.alter(key_index=True)
+        abandon(store)
+        store = open_store(path)
+        topic = store.topic("t")
+        topic.alter(key_index=False)
+        topic.append(None, key=b"a")
+        topic.alter(key_index=True)
+        assert [record.value for record in topic.items()] == [b"2"]
+        topic.alter(key_index=False)
+
+
+def test_keys_that_partitions_were_added_to_have_to_be_put_in_order_first(store: Store) -> None:
+    topic = store.topic("t", partitions=1)
+    topic.append_many([b"x"] * 20, keys=[b"%d" % number for number in range(20)])
+    topic.alter(partitions=3)
+    with pytest.raises(TopicSettingsError, match=r"key b'\d+' has records in partition 0, .* in partition [12]"):
+        topic.alter(key_index=True)
+    assert not topic.settings["key_index"]
+
+
+def test_a_topic_with_an_index_gets_no_more_partitions_unless_it_is_empty(store: Store) -> None:
+    topic = store.topic("t", key_index=True)
+    topic.alter(partitions=2)
+    topic.append(b"x", key=b"a")
+    with pytest.raises(InvalidPartitionsError, match="has a key index"):
+        topic.alter(partitions=3)
+    with pytest.raises(TopicSettingsError, match="has 2 partitions"):
+        store.topic("t", partitions=3)
+
+
+def test_rows_without_effect_are_deleted(store: Store) -> None:
+    table, gone = store.topic("table", key_index=True), store.topic("gone", key_index=True)
+    for topic in (table, gone):
+        topic.append_many([b"1", b"2", None, b"4"], keys=[b"a", b"b", b"c", b"d"])
+    table.delete_records({0: 1})
+    assert rows(store) == 5
+    store.delete_topic("gone")
+    assert rows(store) == 2
+    table.alter(key_index=False)
+    delete_stale(engine_of(store))
+    assert rows(store) == 0
+
+
+def test_what_becomes_of_a_key_during_a_check_is_left_to_the_next_one(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topic = store.topic("t", key_index=True)
+    topic.append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"c"])
+    differences = check._differences
+
+    def busy(name: str, *more: Any) -> Any:
+        if name == "keys":
+            topic.append_many([b"4", None, b"5"], keys=[b"a", b"b", b"new"])
+        return differences(name, *more)
+
+    monkeypatch.setattr(check, "_differences", busy)
+    assert store.check().ok
+    assert [record.value for record in topic.items()] == [b"3", b"4", b"5"]
+
+
+@pytest.mark.parametrize("key", [b"a", b"new"])
+def test_check_sees_a_row_that_is_wrong(path: Path, key: bytes) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t", key_index=True)
+        topic.append_many([b"1", b"2"], keys=[b"a", b"a"])
+        assert store.check().ok
+        with engine_of(store).index.begin(write=True) as transaction:
+            transaction.put(key_index.row_key(topic._state.log_ids[0], key), key_index.ROW.pack(0))
+        (problem,) = store.check().problems
+        assert problem.startswith("index, keys: the row")

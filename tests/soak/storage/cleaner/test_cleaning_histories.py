@@ -1,0 +1,17 @@
+"""Soak tests that extend `tests/default/storage/cleaner/test_cleaning_histories.py`."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.default.storage.cleaner.test_cleaning_histories import small_segments, tell
+from tests.kit import LONG_SECONDS
+
+__all__ = ["small_segments"]  # fixtures
+
+
+def test_cleaned_stores_hold_what_was_written_for_many_histories(
+    path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    for seed in range(100, 100 + round(LONG_SECONDS)):
+        tell(path.with_stem(f"s{seed}"), seed, monkeypatch, 100)

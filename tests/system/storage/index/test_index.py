@@ -1,0 +1,91 @@
+"""The index's map in several processes; extends `tests/default/storage/index/test_index_map.py`."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.storage.index import index_map
+from tests.conftest import OpenStore
+from tests.kit.growth import TINY
+from tests.kit.procs import python
+
+START = f"""
+import sys, threading, kafkalite
+from kafkalite.storage.index import index_map
+index_map.MIN_SIZE = {TINY}
+"""
+WAIT = """
+with kafkalite.connect(sys.argv[1]) as store:
+    topic = store.topic("t")
+    print("open")
+    sys.stdin.readline()
+    if sys.argv[2] == "read":
+        print("end", topic.end_offsets()[0])
+    if sys.argv[2] != "close":
+        topic.append(b"child", partition=0)
+"""
+WRITE = """
+def read():
+    while not done.is_set():
+        topic.end_offsets()
+
+print("ready")
+sys.stdin.readline()
+for turn in range(4):
+    with kafkalite.connect(sys.argv[1]) as store:
+        topic, done = store.topic("t"), threading.Event()
+        reader = threading.Thread(target=read)
+        reader.start()
+        try:
+            for step in range(10):
+                keys = [f"{sys.argv[2]}.{turn}.{step}.{number:0200}".encode() for number in range(100)]
+                topic.append_many([b""] * len(keys), keys=keys)
+        finally:
+            done.set()
+            reader.join()
+"""
+
+
+@pytest.fixture(autouse=True)
+def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(index_map, "MIN_SIZE", TINY)
+
+
+@pytest.mark.parametrize("first", ["read", "append", "close"])
+def test_an_index_outgrows_its_map_in_all_processes(path: Path, open_store: OpenStore, first: str) -> None:
+    store = open_store(path, durability="none")
+    topic = store.topic("t", partitions=2000)
+    with python(START + WAIT, path, first) as child:
+        child.wait_for("open")
+        before = engine_of(store).index.map.size()
+        for _ in range(6):
+            topic.append_many([b""] * 4000, keys=[b"%d" % number for number in range(4000)])
+        assert engine_of(store).index.map.used_bytes() > 2 * before
+        end = topic.end_offsets()[0]
+        child.say("continue")
+        if first == "read":
+            assert child.wait_for("end") == f"end {end}"
+        child.succeed()
+    assert topic.append(b"after", partition=0).offset == end + (first != "close")
+    assert store.check().ok
+
+
+def test_processes_open_read_and_enlarge_the_map_at_the_same_time(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t", partitions=4, key_index=True)
+    with contextlib.ExitStack() as stack:
+        children = [stack.enter_context(python(START + WRITE, path, name)) for name in "abc"]
+        for child in children:
+            child.wait_for("ready")
+        for child in children:
+            child.say("start")
+        for child in children:
+            child.succeed()
+    with kafkalite.connect(path) as store:
+        keys = [record.key for record in store.topic("t").read()]
+        assert len(keys) == len(set(keys)) == 3 * 4 * 10 * 100
+        assert 16 * TINY < engine_of(store).index.map.size() <= 4 * engine_of(store).index.map.used_bytes()
+        assert store.check().ok
