@@ -49,6 +49,9 @@ APPLICATIONS: Final = "sql mirror console"
 """These packages use only `PUBLIC`."""
 PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats")
 
+WITHOUT_STORAGE: Final = "api aio backup registry metrics cli pytest_plugin"
+"""These packages are above `storage`, but import it only as `EXCEPTIONS` allows, for operations on a store's files."""
+
 PLATFORMS: Final = {
     f"system.platforms.{name}": "the system calls of a platform" for name in ("linux", "darwin", "posix", "windows")
 }
@@ -219,6 +222,16 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
+    ("api.store", "storage"): "`check`, `backup` and `compact`, and `engine_of` for the server",
+    ("aio.store", "storage"): "the reports of those methods",
+    ("api.transaction", "storage.journal.frame"): "counts a frame's overhead toward `max_commit_bytes`",
+    ("backup", "storage"): "ships the journal's bytes, and builds a store from them",
+    ("cli.journal_walk", "storage"): "reads the journal of a store that may not open",
+    ("cli.commands.log", "storage"): "prints frames",
+    ("cli.commands.info", "storage"): "describes the files",
+    ("cli.commands.acl", "storage.access"): "warns before the first entry restricts the store",
+    ("cli.commands.check", "storage.repair"): "prints its report",
+    ("cli.commands.repair", "storage.repair"): "prints its report",
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 
@@ -243,9 +256,10 @@ class Rules:
     applications: str = ""
     allowed: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     exceptions: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    without_storage: str = ""
 
 
-RULES: Final = Rules(LAYERS, APPLICATIONS, ALLOWED, EXCEPTIONS)
+RULES: Final = Rules(LAYERS, APPLICATIONS, ALLOWED, EXCEPTIONS, WITHOUT_STORAGE)
 
 
 def violations(tree: Path, rules: Rules = RULES) -> list[str]:
@@ -341,11 +355,11 @@ class _Checker:
             return f"{rest} is private to {other}"
         if self._is_excepted(module, target):
             return None
-        if package == PACKAGE:
-            return None
+        if other == "storage" and package in self.rules.without_storage.split():
+            return f"{package} may not import {target}: use the backend, or add a row to EXCEPTIONS"
         if package in self.rules.applications.split():
             return None if other in PUBLIC else f"{package} may import only the public API, not {other}"
-        if self.layer_of.get(other, len(self.rules.layers)) >= self.layer_of[package]:
+        if package != PACKAGE and self.layer_of.get(other, len(self.rules.layers)) >= self.layer_of[package]:
             return f"{package} may not import {other}, which is in no lower layer"
         return None
 

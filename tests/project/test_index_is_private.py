@@ -18,7 +18,9 @@ def uses_of_the_index(source: str) -> Iterator[str]:
         match node:
             case ast.Import(names=names) if any(one.name == "kafkalite.storage.index.index" for one in names):
                 yield ast.unparse(node)
-            case ast.ImportFrom(module="kafkalite.storage", names=names) if any(one.name == "index" for one in names):
+            case ast.ImportFrom(module="kafkalite.storage" | "kafkalite.storage.index", names=names) if any(
+                one.name == "index" for one in names
+            ):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="kafkalite.storage.index.index", names=names):
                 yield from (one.name for one in names if one.name not in VALUES)
@@ -40,7 +42,7 @@ def test_only_storage_uses_the_index() -> None:
     "source",
     [
         "import kafkalite.storage.index.index",
-        "from kafkalite.storage.journal import frame; from kafkalite.storage.index import index",
+        "from kafkalite.storage.index import key_index, index",
         "from kafkalite.storage.index.index import BatchRow, read_positions",
         "snapshot.lmdb_transaction.get(key)",
         "self._engine.index.positions()",

@@ -130,6 +130,12 @@ def test_a_cycle_through_an_import_for_types_is_allowed_only_in_the_api(tmp_path
     assert violation.startswith("storage.")
 
 
+def test_a_package_above_storage_can_be_kept_from_it(tmp_path: Path) -> None:
+    tree = small_package(tmp_path, store="from kafkalite.storage import b", storage__b="")
+    (violation,) = violations(tree, replace(SMALL, allowed={}, without_storage="store"))
+    assert "may not import storage.b" in violation
+
+
 def test_every_cycle_is_found(tmp_path: Path) -> None:
     cycle = {"a": "from . import b", "b": "from . import a"}
     modules = {f"{package}__{name}": source for package in ("storage", "cache") for name, source in cycle.items()}
