@@ -638,7 +638,7 @@ class Backend(Protocol):
     def admin(self) -> Admin:
         """The administrative operations."""
 
-    def use(self) -> None:
+    def check_open(self) -> None:
         """Raise `ClosedError` unless the backend is open."""
 
     def close(self) -> None:

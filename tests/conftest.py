@@ -266,7 +266,7 @@ def engine(path: Path) -> Iterator[Engine]:
     found = open_engine(path, create=True, read_only=False, durability=None, settings={})
     found._prepare_is_due = True
     yield found
-    found.use()
+    found.check_open()
     report = check(found.index, found.journal, found.place)
     found.close()
     assert report.ok, report

@@ -30,7 +30,7 @@ class Admin:
         return f"<aio.Admin of {self._context.backend.location!r}>"
 
     def _use(self) -> sync.Admin:
-        self._context.use()
+        self._context.check_open()
         return self._sync
 
     users = in_thread(sync.Admin.users)

@@ -103,7 +103,7 @@ class ConsumerGroup(Generic[K, V]):
             UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
                 with this assignor.
         """
-        self._context.use()
+        self._context.check_open()
         self._loop = asyncio.get_running_loop()
         try:
             await self._steps.do(self._sync.join)
@@ -151,7 +151,7 @@ class ConsumerGroup(Generic[K, V]):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
         """
-        self._context.use()
+        self._context.check_open()
         sync._check_reading(until, max_records, timeout)
         return _Records(self, self._ends(until), max_records, timeout)
 
@@ -176,7 +176,7 @@ class ConsumerGroup(Generic[K, V]):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
         """
-        self._context.use()
+        self._context.check_open()
         sync._check_reading(until, None, timeout)
         return _GroupBatches(self, self._ends(until), timeout)
 
@@ -287,11 +287,11 @@ class ConsumerGroup(Generic[K, V]):
     members = as_step(sync.ConsumerGroup.members)
 
     def _use(self) -> sync.ConsumerGroup[K, V]:
-        self._context.use()
+        self._context.check_open()
         return self._sync
 
     async def _used(self, work: Callable[[], T]) -> T:
-        self._context.use()
+        self._context.check_open()
         return await self._steps.do(work)
 
 

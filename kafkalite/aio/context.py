@@ -47,7 +47,7 @@ class Context:
         self.threads.begin()
         self._reset()
 
-    def use(self) -> None:
+    def check_open(self) -> None:
         """Raise `ClosedError` unless the store is open."""
         lifecycle.notice_fork()
         if self.is_closed:
@@ -75,7 +75,7 @@ class Context:
             return await outcome(self.lookups.begin(work))
         if not self._engine.can_read_now():
             await self.wait_until_readable()
-            self.use()
+            self.check_open()
         return work()
 
     async def encode(self, work: Callable[[], T]) -> T:

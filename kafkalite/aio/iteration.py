@@ -52,13 +52,13 @@ class _Feed(Generic[S]):
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """Return the next records or batch, waiting if necessary. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
-            self._context.use()
+            self._context.check_open()
             await self._yield_to_loop()
             deadline = Deadline(timeout)
             while True:
                 if not self._context.can_read_now():
                     await self._context.wait_until_readable()
-                    self._context.use()
+                    self._context.check_open()
                 if self._batches is None:
                     self._batches = await self._context.threads.call(self._begin) if self._in_thread else self._begin()
                 try:
@@ -85,7 +85,7 @@ class _Feed(Generic[S]):
         """Wait until there is more; raises `ClosedError` as soon as the store is being closed."""
 
         def ready() -> bool:
-            self._context.use()
+            self._context.check_open()
             return not self._context.can_read_now() or has_more()  # if the index is locked, `take` waits for it
 
         return await self._context.watch().until(log_ids, ready, deadline)
@@ -114,7 +114,7 @@ class ThreadFeed(_Feed[S]):
         with self._one_task():
             found: Any = _NOTHING_YET
             while found is _NOTHING_YET:
-                self._context.use()
+                self._context.check_open()
                 taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
                 try:
                     found = await outcome(taking)

@@ -185,7 +185,7 @@ class Producer:
     def _use(self) -> asyncio.AbstractEventLoop:
         if self._is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
-        self._context.use()
+        self._context.check_open()
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             self._begin()  # forgets the tasks of an earlier loop

@@ -66,7 +66,7 @@ class ShareGroup(Generic[K, V]):
     # Membership
 
     async def __aenter__(self) -> Self:
-        self._context.use()
+        self._context.check_open()
         try:
             await self._steps.do(self._enter)
         except CANCELLED:
@@ -113,7 +113,7 @@ class ShareGroup(Generic[K, V]):
             self._sync.stop()
 
     def _use(self) -> sync.ShareGroup[K, V]:
-        self._context.use()
+        self._context.check_open()
         if self._sync is None:
             raise ClosedError(
                 f"the share group {self.group_id!r} is used outside its block: enter it with `async with`"

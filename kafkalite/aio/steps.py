@@ -76,7 +76,7 @@ class Steps:
         deadline = Deadline(timeout)
         with self.one_task():
             while True:
-                self._context.use()
+                self._context.check_open()
                 try:
                     return await self.do(functools.partial(take, deadline.timeout()))
                 except CANCELLED:
@@ -88,7 +88,7 @@ class Steps:
                     await self._context.watch().until(log_ids, functools.partial(self._ready, is_ready), soonest)
 
     def _ready(self, is_ready: Callable[[], bool]) -> bool:
-        self._context.use()
+        self._context.check_open()
         return not self._context.can_read_now() or is_ready()  # if the index is locked, a thread checks
 
     @contextlib.contextmanager

@@ -97,7 +97,7 @@ class Store:
         return type(self), (self._sync,)
 
     async def __aenter__(self) -> Self:
-        self._context.use()
+        self._context.check_open()
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -105,7 +105,7 @@ class Store:
             await self.close()
 
     def _use(self) -> sync.Store:
-        self._context.use()
+        self._context.check_open()
         return self._sync
 
     # Topics
@@ -226,7 +226,7 @@ class Store:
             ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
-        self._context.use()
+        self._context.check_open()
         found = await self._context.threads.call(
             lambda: self._sync.topic(
                 name,
@@ -269,7 +269,7 @@ class Store:
             OffsetOutOfRangeError: `start` is outside a partition's offsets.
             ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
         """
-        self._context.use()
+        self._context.check_open()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         given = [handle_of(one) for one in topics]
@@ -313,7 +313,7 @@ class Store:
             ConfigError: An option is invalid, or a persistent query would read its own results.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
-        self._context.use()
+        self._context.check_open()
         handles = [handle_of(one) for one in topics]
         feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
         return QueryResult(feed, await feed.take(with_columns))
@@ -337,8 +337,8 @@ class Store:
         Raises:
             ConfigError: A setting is unknown or invalid.
         """
-        self._context.use()
-        self._sync._handle.use_to_write()
+        self._context.check_open()
+        self._sync._handle.check_writable()
         given = settings_table.given("producer", settings, config)
         producer = Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None))
         self._children.add(producer)
@@ -358,7 +358,7 @@ class Store:
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        self._context.use()
+        self._context.check_open()
         transaction = Transaction(self._context, self._sync.transaction, group)
         self._children.add(transaction)
         return transaction
@@ -467,8 +467,8 @@ class Store:
             InvalidGroupIdError: The group id is invalid.
             ConfigError: A setting, topic or callback is invalid.
         """
-        self._context.use()
-        self._sync._handle.use_to_write()
+        self._context.check_open()
+        self._sync._handle.check_writable()
         given = (
             [topics]
             if isinstance(topics, str | re.Pattern | Topic) or not isinstance(topics, Iterable)
@@ -548,8 +548,8 @@ class Store:
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
                 was passed a `dead_letter`.
         """
-        self._context.use()
-        self._sync._handle.use_to_write()
+        self._context.check_open()
+        self._sync._handle.check_writable()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms)
         wanted = [handle_of(one) for one in sync_share_group.listed(topics)]
         letters = None if dead_letter is None else handle_of(dead_letter)
@@ -577,7 +577,7 @@ class Store:
 
         Over `kafka://`, this returns the most recently fetched values, so that it does not block.
         """
-        self._context.use()
+        self._context.check_open()
         return self._context.backend.admin.settings(may_block=False)
 
     ping = in_thread(sync.Store.ping, CHORES)
@@ -657,7 +657,7 @@ class Store:
 
     async def _maintain(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
         """Run a maintenance operation in a thread. Its progress callback can stop it."""
-        self._context.use()
+        self._context.check_open()
         reported = _Progress(asyncio.get_running_loop(), progress)
         try:
             return await self._context.threads.call(lambda: work(reported), pool=CHORES)

@@ -70,11 +70,11 @@ class Topic(Generic[K, V]):
         return self._sync.topic_id
 
     def _use(self) -> sync.Topic[K, V]:
-        self._context.use()
+        self._context.check_open()
         return self._sync
 
     def _state(self) -> TopicState:
-        self._context.use()
+        self._context.check_open()
         return self._sync._state if self._context.is_remote else self._sync._now()
 
     @property
@@ -199,8 +199,8 @@ class Topic(Generic[K, V]):
         return self._appender.submit(commit, sum(len(one.batch.payload) for one in commit.appends))
 
     def _use_to_write(self) -> None:
-        self._context.use()
-        self._sync._handle.use_to_write()
+        self._context.check_open()
+        self._sync._handle.check_writable()
 
     async def scheduled(self) -> AsyncIterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.
@@ -214,7 +214,7 @@ class Topic(Generic[K, V]):
         Raises:
             DeserializationError: A record does not match the topic's types.
         """
-        self._context.use()
+        self._context.check_open()
         after = b""
         while rows := await self._context.threads.call(partial(self._sync._scheduled_rows, after)):
             for record in scheduled_records(self._sync._encoder, rows):
@@ -242,7 +242,7 @@ class Topic(Generic[K, V]):
             DeserializationError: The record does not match the topic's types.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._context.use()
+        self._context.check_open()
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
 
     def items(self) -> AsyncIterator[Record[K, V]]:
@@ -261,7 +261,7 @@ class Topic(Generic[K, V]):
             TopicSettingsError: The topic has no key index.
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
-        self._context.use()
+        self._context.check_open()
         return RecordIterator(self._context, self._sync._table_reader, in_thread=True)
 
     def read(
@@ -300,7 +300,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        self._context.use()
+        self._context.check_open()
         check_timeout(timeout)
         return RecordIterator(
             self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
@@ -341,7 +341,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        self._context.use()
+        self._context.check_open()
         check_timeout(timeout)
         return BatchIterator(
             self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
@@ -361,7 +361,7 @@ class Topic(Generic[K, V]):
         Raises:
             ConfigError: `n` is negative or not an integer.
         """
-        self._context.use()
+        self._context.check_open()
         sync._check_tail(n)
         return RecordIterator(self._context, partial(self._sync._tail_reader, n), in_thread=True)
 

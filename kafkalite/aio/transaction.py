@@ -56,7 +56,7 @@ class Transaction:
         return f"<aio.Transaction that {self._sync._phase.value}>"
 
     async def __aenter__(self) -> Self:
-        self._context.use()
+        self._context.check_open()
         try:
             await self._steps.do(self._sync.__enter__)
         except asyncio.CancelledError:
@@ -328,7 +328,7 @@ class Transaction:
         """Raise `TransactionStateError` unless the transaction is open. Takes no lock: a thread holds it while it ends
         the transaction.
         """
-        self._context.use()
+        self._context.check_open()
         if not self._is_open:
             self._sync._refuse_forked()
             self._sync._check_open()

@@ -50,7 +50,7 @@ class Admin:
         Returns:
             The sorted user names.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.users()
 
     def add_user(self, name: str, password: str) -> None:
@@ -65,7 +65,7 @@ class Admin:
         """
         from kafkalite.common.credentials import check_password, check_user_name
 
-        self._handle.use_to_write()
+        self._handle.check_writable()
         check_user_name(name)
         check_password(name, password)
         self._backend.admin.add_user(name, password)
@@ -84,7 +84,7 @@ class Admin:
         """
         from kafkalite.common.credentials import check_user_name
 
-        self._handle.use_to_write()
+        self._handle.check_writable()
         check_user_name(name)
         self._backend.admin.delete_user(name)
 
@@ -96,7 +96,7 @@ class Admin:
         Returns:
             The ACLs, sorted by resource.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.acls()
 
     def add_acls(self, *acls: Acl) -> None:
@@ -113,7 +113,7 @@ class Admin:
             ConfigError: An ACL is invalid.
             UnsupportedError: Over `kafka://`, the client library does not support an ACL's operation.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         self._backend.admin.add_acls(_checked_acls(acls))
 
     def delete_acls(self, *acls: Acl) -> None:
@@ -128,7 +128,7 @@ class Admin:
         Raises:
             ConfigError: An ACL is invalid.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         self._backend.admin.delete_acls(_checked_acls(acls))
 
     def clear_acls(self) -> None:
@@ -137,7 +137,7 @@ class Admin:
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         self._backend.admin.clear_acls()
 
     # Groups
@@ -155,7 +155,7 @@ class Admin:
             GroupNotFoundError: A group does not exist.
             InvalidGroupIdError: A group id is invalid.
         """
-        self._handle.use()
+        self._handle.check_open()
         for name in names:
             _check_group_id(name)
         return self._backend.admin.groups(names)
@@ -174,7 +174,7 @@ class Admin:
             OffsetOutOfRangeError: An offset is outside its partition's range.
             InvalidGroupIdError: The group id is invalid.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         _check_group_id(group_id)
         if not isinstance(offsets, Mapping):
             raise ConfigError(f"offsets={offsets!r} is not valid: pass a mapping of TopicPartition to offset")
@@ -201,7 +201,7 @@ class Admin:
         Raises:
             InvalidGroupIdError: The group id is invalid.
         """
-        self._handle.use()
+        self._handle.check_open()
         _check_group_id(group_id)
         return self._backend.admin.group_settings(group_id)
 
@@ -226,7 +226,7 @@ class Admin:
             ConfigError: No setting was passed, or one is invalid. A server also applies its own minimums and maximums.
             InvalidGroupIdError: The group id is invalid.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         _check_group_id(group_id)
         changes = config_table.group_changes(settings, config)
         if not changes:
@@ -245,7 +245,7 @@ class Admin:
             GroupNotFoundError: The group does not exist.
             GroupNotEmptyError: The group has members.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         _check_group_id(group_id)
         self._backend.admin.delete_group(group_id)
 
@@ -254,7 +254,7 @@ class Admin:
     @property
     def cluster_id(self) -> str:
         """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.cluster_id()
 
     def brokers(self) -> list[BrokerInfo]:
@@ -273,7 +273,7 @@ class Admin:
         Raises:
             StorePermissionError: The user lacks DESCRIBE on the cluster of a kafkalite server.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.brokers()
 
     def stats(self) -> "Stats":
@@ -283,7 +283,7 @@ class Admin:
             The store's size and contents, and activity counters that cover all processes. Fields that Apache Kafka does
             not report are `None`.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.stats()
 
     def partition_stats(self, *topics: str) -> "list[PartitionStats]":
@@ -302,7 +302,7 @@ class Admin:
             UnknownTopicError: A named topic does not exist.
             StorePermissionError: The user is not authorized to describe a named topic.
         """
-        self._handle.use()
+        self._handle.check_open()
         for name in topics:
             check_name(name)
         return self._backend.admin.partition_stats(sorted(set(topics)))
@@ -317,7 +317,7 @@ class Admin:
         Args:
             source: The store to match. Nothing happens unless both stores are files or directories.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         self._backend.copy_permissions(source._backend)
 
 

@@ -161,13 +161,13 @@ class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
 
     @lifecycle.resumable
     def __next__(self) -> RecordBatch[K, V]:
-        self._owner._handle.use()
+        self._owner._handle.check_open()
         return self._take(decode_batch, self._timeout)
 
     @lifecycle.resumable
     def next_records(self) -> Iterator[Record[K, V]]:
         """Return the records of the next batch."""
-        self._owner._handle.use()
+        self._owner._handle.check_open()
         return self._take(decode_records, self._timeout)
 
     def records(self) -> Iterator[Record[K, V]]:

@@ -341,7 +341,7 @@ class ConsumerGroup(Generic[K, V]):
     def _ends(self, until: Literal["end"] | None) -> Ends:
         """Return the current end of each subscribed partition, or None to read without an end."""
         self._refuse_forked()
-        self._backend.use()
+        self._backend.check_open()
         return None if until is None else self._entered().end_offsets()
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
@@ -841,7 +841,7 @@ class _Call:
         group = self._group
         group._refuse_forked()
         if not group._backend.is_open:
-            group._backend.use()
+            group._backend.check_open()
         if self._needs_member:
             group._entered()
         if not group._thread.acquire(blocking=False) and not self._stop_other_thread():

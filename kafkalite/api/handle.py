@@ -24,15 +24,15 @@ class Handle:
         self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""
 
-    def use(self) -> None:
+    def check_open(self) -> None:
         """Raise `ClosedError` unless the store is open."""
         if self.is_closed:
             raise ClosedError(f"the store {self.backend.location} is closed: open it again with kafkalite.connect()")
 
-    def use_to_write(self) -> None:
+    def check_writable(self) -> None:
         """Raise `ClosedError` unless the store is open, and `StorePermissionError` if it is read-only."""
         if self.is_closed or self.read_only:
-            self.use()
+            self.check_open()
             raise StorePermissionError(
                 f"the store {self.backend.location} was opened with read_only=True: omit that option to write"
             )

@@ -104,7 +104,7 @@ class Store:
         return Admin(self)
 
     def __enter__(self) -> Self:
-        self._handle.use()
+        self._handle.check_open()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -234,7 +234,7 @@ class Store:
             ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
-        self._handle.use()
+        self._handle.check_open()
         check_name(name)
         wanted = config_table.given("topic", settings, config)
         key_serde, value_serde = resolve_key(key, validate), resolve(value, validate)
@@ -264,7 +264,7 @@ class Store:
         Returns:
             The sorted topic names, excluding internal topics.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.topics.names()
 
     def delete_topic(self, name: str) -> None:
@@ -276,7 +276,7 @@ class Store:
         Raises:
             UnknownTopicError: The topic does not exist.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         check_name(name)
         self._backend.topics.delete(name)
 
@@ -305,7 +305,7 @@ class Store:
     def _reader(
         self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
     ) -> Reader:
-        self._handle.use()
+        self._handle.check_open()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         sources = [self._own_topic(one)._source(None, None, start, until) for one in topics]
@@ -354,7 +354,7 @@ class Store:
             ConfigError: An option is invalid, or a persistent query would read its own results.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
-        self._handle.use()
+        self._handle.check_open()
         try:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
@@ -379,7 +379,7 @@ class Store:
         Raises:
             ConfigError: A setting is unknown or invalid.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         producer = Producer(self._handle, self._own_topic, producer_settings(settings, config))
         producer._claim()
         return producer
@@ -399,7 +399,7 @@ class Store:
         """
         from kafkalite.api.transaction import Transaction
 
-        self._handle.use_to_write()
+        self._handle.check_writable()
         transaction = Transaction(
             self._handle, self._handle.writer, self._own_topic, config_table.defaults("producer"), group
         )
@@ -512,7 +512,7 @@ class Store:
         from kafkalite.api.consumer_group import ConsumerGroup
         from kafkalite.api.groups.subscription import given_group_settings, subscription
 
-        self._handle.use_to_write()
+        self._handle.check_writable()
         found = given_group_settings(settings, config)
         wanted = subscription(topics, resolve_key(key), resolve(value))
         return ConsumerGroup(self, group_id, wanted, found, (on_assigned, on_revoked, on_lost))
@@ -583,7 +583,7 @@ class Store:
         """
         from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
 
-        self._handle.use_to_write()
+        self._handle.check_writable()
         check_settings(group_id, max_delivery_count, acquire_timeout_ms)
         handles = [self._own_topic(one) for one in listed(topics)]
         letters = None if dead_letter is None else self._own_topic(dead_letter)
@@ -615,7 +615,7 @@ class Store:
             ConfigError: No setting was passed, or one is invalid.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         found = given_store_settings(durability, settings, config)
         if not found:
             raise ConfigError('alter() was given no setting: name at least one, such as durability="commit"')
@@ -624,7 +624,7 @@ class Store:
     @property
     def settings(self) -> Mapping[str, Any]:
         """The store's current settings, including `durability`. Raises `UnsupportedError` on Apache Kafka."""
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.admin.settings()
 
     def ping(self) -> None:
@@ -634,7 +634,7 @@ class Store:
             StoreGoneError: The store was deleted, moved, or replaced by a backup. Connect again.
             KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
-        self._handle.use()
+        self._handle.check_open()
         self._backend.admin.ping()
 
     def flush(self, timeout: float | None = 60.0) -> None:
@@ -651,7 +651,7 @@ class Store:
             StoreFailedError: The flush failed. Recent records may not be on disk.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._handle.use()
+        self._handle.check_open()
         check_timeout(timeout)
         self._handle.writer.settle(timeout)
         self._backend.admin.flush(timeout)
@@ -668,7 +668,7 @@ class Store:
         Raises:
             UnsupportedError: The store is a `kafka://` connection.
         """
-        self._handle.use()
+        self._handle.check_open()
         from kafkalite.storage.repair.check import check_open_store
 
         return check_open_store(local_engine(self._backend, "check()"), progress)
@@ -702,7 +702,7 @@ class Store:
             ConfigError: `path` is invalid.
             UnsupportedError: The store is a `kafka://` connection.
         """
-        self._handle.use()
+        self._handle.check_open()
         from kafkalite.storage.copy.backup import backup
 
         return backup(local_engine(self._backend, "backup()"), path, progress)
@@ -725,7 +725,7 @@ class Store:
             StoreFailedError: A flush failed.
             UnsupportedError: The store is a `kafka://` connection.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         return cleaner_of(local_engine(self._backend, "compact()")).clean(is_asked=True, progress=progress)
 
     def close(self) -> None:
@@ -797,7 +797,7 @@ def remote_access_of(store: Store) -> RemoteAccess | None:
 
 def check_writable(store: Store) -> None:
     """Raise `ClosedError` if the store is closed, or `StorePermissionError` if it is read-only."""
-    store._handle.use_to_write()
+    store._handle.check_writable()
 
 
 def close_with(store: Store, resource: lifecycle.Closable) -> None:

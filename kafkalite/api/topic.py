@@ -75,7 +75,7 @@ class Topic(Generic[K, V]):
         return self._now().partition_count
 
     def _now(self) -> TopicState:
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.topics.current(self._state)
 
     @property
@@ -86,7 +86,7 @@ class Topic(Generic[K, V]):
     @property
     def settings(self) -> Mapping[str, Any]:
         """The topic's current settings, by their Kafka names with `_` in place of `.`."""
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.topics.settings(self._state)
 
     def describe_settings(self) -> list[SettingInfo]:
@@ -101,7 +101,7 @@ class Topic(Generic[K, V]):
         Raises:
             StorePermissionError: The user lacks DESCRIBE_CONFIGS on the topic.
         """
-        self._handle.use()
+        self._handle.check_open()
         return sorted(self._backend.topics.describe_settings(self._state))
 
     def alter(
@@ -125,7 +125,7 @@ class Topic(Generic[K, V]):
             ConfigError: Nothing was passed, or a setting is invalid.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         if partitions is not None:
             check_partitions(partitions)
         wanted = _given(settings, config, may_be_none=partitions is not None)
@@ -182,7 +182,7 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         commit, partition = self._one(
             value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset, delay, deliver_at
         )
@@ -266,7 +266,7 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         commit = self._many(
             values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
         )
@@ -337,7 +337,7 @@ class Topic(Generic[K, V]):
 
     @lifecycle.call
     def _scheduled_rows(self, after: bytes) -> Sequence[tuple[bytes, bytes]]:
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.topics.scheduled(self._backend.topics.recent(self._state), after)
 
     def scheduled_count(self) -> int:
@@ -346,7 +346,7 @@ class Topic(Generic[K, V]):
         Returns:
             The number of records that were sent with `delay=` or `deliver_at=`, and are not in the topic yet.
         """
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.topics.scheduled_count(self._state)
 
     # Reading
@@ -366,7 +366,7 @@ class Topic(Generic[K, V]):
             DeserializationError: The record does not match the topic's types.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._handle.use()
+        self._handle.check_open()
         encoder = self._encoder
         raw_key = encoder.raw_key(key)
         if partition is not None:
@@ -391,7 +391,7 @@ class Topic(Generic[K, V]):
         return Batches[K, V](self._table_reader(), self._store).records()
 
     def _table_reader(self) -> Reader:
-        self._handle.use()
+        self._handle.check_open()
         return self._backend.table_reader(self._whole())
 
     def _whole(self) -> Source:
@@ -588,7 +588,7 @@ class Topic(Generic[K, V]):
             UnknownPartitionError: A partition does not exist. Nothing was deleted.
             OffsetOutOfRangeError: An offset is negative or past the end of its partition. Nothing was deleted.
         """
-        self._handle.use_to_write()
+        self._handle.check_writable()
         if not isinstance(before, Mapping):
             raise ConfigError(f"before={before!r} is not valid: pass a mapping of partition to offset")
         state = self._now()
@@ -635,5 +635,5 @@ def _given(settings: Mapping[str, Any], dotted: ConfigMapping | None, *, may_be_
 
 
 def _unpickled(store: Owner, name: str, key: BatchSerde[Any], value: BatchSerde[Any]) -> Topic[Any, Any]:
-    store._handle.use()
+    store._handle.check_open()
     return Topic(store, store._handle.backend.topics.get(name), key, value)

@@ -637,7 +637,7 @@ class Transaction:
             raise TransactionStateError(
                 f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
             )
-        self._backend.use()
+        self._backend.check_open()
 
     # Ending
 

@@ -138,7 +138,7 @@ class Shipper:
     def release(self) -> None:
         """Tell the store that this backup needs nothing."""
         self.forget_bucket()
-        path = self._engine.here().upload_state(self._destination)
+        path = self._engine.current_location().upload_state(self._destination)
         if disk.exists(path):
             disk.unlink(path)
 
@@ -147,7 +147,7 @@ class Shipper:
         if self._is_resumed:
             return
         bucket, engine = self._bucket, self._engine
-        known = upload_state.read(engine.here().upload_state(self._destination), engine.journal.store_id)
+        known = upload_state.read(engine.current_location().upload_state(self._destination), engine.journal.store_id)
         self._complete_ms = known.time_ms if known else clock.now_ms()
         if known is None:
             self._generation, self.is_untried = None, True
@@ -229,7 +229,7 @@ class Shipper:
         snapshot = self._snapshot
         pending = (snapshot.spans[0].start if snapshot.spans else snapshot.end).position if snapshot else 0
         needed = min(filter(None, (uploaded, pending)), default=0)
-        place, store_id = self._engine.here(), self._engine.journal.store_id
+        place, store_id = self._engine.current_location(), self._engine.journal.store_id
         state = UploadState(store_id, needed, self._policy.max_retained_bytes, uploaded, self._complete_ms)
         upload_state.write(place.upload_state(self._destination), state, place.access())
 
@@ -319,7 +319,7 @@ class Shipper:
             return
         with (
             contextlib.suppress(*([StoreBusyError] if generation else [])),
-            CleanerLock(engine.here().file, shared=True, timeout=0 if generation else DEFAULT_TIMEOUT),
+            CleanerLock(engine.current_location().file, shared=True, timeout=0 if generation else DEFAULT_TIMEOUT),
         ):
             now_ms, end = clock.now_ms(), shipping.durable_end(engine)
             spans = shipping.all_spans(engine.journal, end)

@@ -96,8 +96,8 @@ class LocalBackend:
     def is_open(self) -> bool:
         return self._engine.is_open
 
-    def use(self) -> None:
-        self._engine.use()
+    def check_open(self) -> None:
+        self._engine.check_open()
 
     def close(self) -> None:
         try:
@@ -107,14 +107,14 @@ class LocalBackend:
                 disk.remove_files(Path(self.location))
 
     def opener(self) -> Callable[[], Backend]:
-        path = (self._engine.here() if self._engine.is_open else self._engine.place).path
+        path = (self._engine.current_location() if self._engine.is_open else self._engine.place).path
         target = str(path) if path.suffix else f"{path}{os.sep}"
         return partial(open_local, target, {}, create=False, read_only=self._read_only)
 
     def copy_permissions(self, source: Backend) -> None:
         if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
             place = self._engine.place
-            permissions.correct(place.path, source.identity.here().access())
+            permissions.correct(place.path, source.identity.current_location().access())
             place.correct_access(place.access())
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:

@@ -102,8 +102,8 @@ class RemoteBackend:
     def is_open(self) -> bool:
         return self._cluster.is_open
 
-    def use(self) -> None:
-        self._cluster.use()
+    def check_open(self) -> None:
+        self._cluster.check_open()
 
     def close(self) -> None:
         self._transactional.clear()

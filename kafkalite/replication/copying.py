@@ -33,7 +33,7 @@ def send(engine: Engine, connected: socket.socket) -> None:
     """Send a copy of the store as of now."""
     connected.settimeout(TIMEOUT)
     with (
-        CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT),
+        CleanerLock(engine.current_location().file, shared=True, timeout=DEFAULT_TIMEOUT),
         connected.makefile("wb") as stream,
         tarfile.open(fileobj=stream, mode="w|", bufsize=CHUNK_BYTES) as archive,
     ):

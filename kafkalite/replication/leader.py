@@ -316,7 +316,7 @@ class _Retention:
     def begin(self, timeout: float) -> None:
         """Lock the cleaner out; raise `StoreBusyError` if it is still running after `timeout` seconds."""
         if self._deadline is None:
-            self._lock.enter_context(CleanerLock(self._engine.here().file, shared=True, timeout=timeout))
+            self._lock.enter_context(CleanerLock(self._engine.current_location().file, shared=True, timeout=timeout))
             self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
 
     def extend(self) -> None:

@@ -89,13 +89,15 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
         StoreBusyError: The cleaner is running, so a failure could not be confirmed.
     """
     store_id = engine.journal.store_id
-    with contextlib.closing(Journal(engine.here().segments(store_id), store_id)) as journal:  # no file is cached
+    with contextlib.closing(
+        Journal(engine.current_location().segments(store_id), store_id)
+    ) as journal:  # no file is cached
 
         def parts(number: int | None) -> list[Part]:
             return [one for one in parts_of(journal, engine.positions()) if number in (None, one.header.number)]
 
         def without_cleaner() -> CleanerLock:
-            return CleanerLock(engine.here().file, shared=True, timeout=LOCK_TIMEOUT)
+            return CleanerLock(engine.current_location().file, shared=True, timeout=LOCK_TIMEOUT)
 
         try:
             found = parts(only)

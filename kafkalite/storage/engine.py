@@ -1,4 +1,7 @@
-"""The engine: one open store in one process, shared by all its handles. It only composes other modules.
+"""The engine: one open store in one process, shared by all its handles.
+
+It passes commits to `commit` and `flush`, hands out snapshots, and prepares the next segment and checkpoints in the
+background. The cleaner and the delay timer attach to it through `Hooks`.
 
 Any number of threads may call `commit` at once; readers take snapshots. A forked child inherits the parent's engine. At
 its next use the child closes what it inherited, without unlocking anything, and opens the store again.
@@ -204,7 +207,7 @@ class Engine:
             self._flushed_end = end
 
     def _make_writable(self) -> None:
-        self.use()
+        self.check_open()
         if self.is_read_only:
             raise StorePermissionError(f"{self.place.path} was opened read-only: this user may not write to its files")
 
@@ -239,7 +242,7 @@ class Engine:
 
     def flush(self, timeout: float | None = DEFAULT_TIMEOUT) -> None:
         """Return when everything appended so far is on disk and visible."""
-        self.use()
+        self.check_open()
         if not self.is_read_only:
             self._flush(Deadline(timeout))
 
@@ -261,7 +264,7 @@ class Engine:
     def settle(self, timeout: float | None) -> None:
         """Return when every operation that this process has submitted is visible, or has failed."""
         deadline = Deadline(timeout)
-        self.use()
+        self.check_open()
         if not self.is_read_only and self.committer.has_queued:
             self.decide(lambda _: [], timeout, waits=False)
         positions = self.positions()
@@ -379,7 +382,9 @@ class Engine:
         """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
-            if self.committer.settings["durability"] != "none" and checkpoint.is_due(self.index, self.here()):
+            if self.committer.settings["durability"] != "none" and checkpoint.is_due(
+                self.index, self.current_location()
+            ):
                 self._checkpoints.after(0, self._task(Engine._take_checkpoint))
         except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
@@ -397,7 +402,9 @@ class Engine:
             with self._taking_checkpoint:
                 if self.is_open:
                     checkpoint.take(
-                        self.index, self.here(), lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT))
+                        self.index,
+                        self.current_location(),
+                        lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                     )
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))
@@ -408,7 +415,7 @@ class Engine:
         self.committer.wants_segment = False
 
     def _prepare_next(self, needed: int, deadline: Deadline, smallest: bool) -> None:
-        self.use()  # the engine may have been closed before the lock was free
+        self.check_open()  # the engine may have been closed before the lock was free
         write = self.locks.write
         # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
         positions = write.holding(deadline.timeout(), self.index.positions)
@@ -430,7 +437,7 @@ class Engine:
 
     def _check_room(self, number: int, size: int) -> None:
         """Raise `StoreFullError` before a replica fills its disk: an election and a deletion each need a segment."""
-        path = self.here().path
+        path = self.current_location().path
         free = disk.free_bytes(path) + disk.path_size(path / segment.file_name(number))
         if free < size + (3 * segment.FIRST_SIZE if size > segment.FIRST_SIZE else 0):
             raise StoreFullError(f"{path} has no room for a segment of {size} bytes: free space, then try again")
@@ -449,7 +456,7 @@ class Engine:
 
     # Reading
 
-    def use(self) -> None:
+    def check_open(self) -> None:
         """Raise `ClosedError` when closed; in a forked child open the store again first."""
         if not self.is_open:
             raise ClosedError(f"the store {self.place.path} is closed: open it again with kafkalite.connect()")
@@ -479,17 +486,23 @@ class Engine:
 
     def opener(self) -> "Callable[[], Engine]":
         """Return a function that opens this store in another process. It can be pickled."""
-        return partial(open_engine, str(self.here().path), create=False, read_only=False, durability=None, settings={})
+        return partial(
+            open_engine, str(self.current_location().path), create=False, read_only=False, durability=None, settings={}
+        )
 
-    def here(self) -> Place:
+    def current_location(self) -> Place:
         """Return the store's current location: it may have been moved since it was opened. Raises `StoreGoneError`."""
         return resolve(self.journal.segments.root.current_path())
 
     def refuse_replaced(self) -> None:
         """Raise `StoreGoneError` if the store's path has other contents now, as after a restore."""
-        self.use()
+        self.check_open()
         with contextlib.suppress(CorruptRecordError, NotAStoreError):  # it is being overwritten
-            now = superblock.read(self._opened.fd, str(self.place.path)) if self.here() == self.place else None
+            now = (
+                superblock.read(self._opened.fd, str(self.place.path))
+                if self.current_location() == self.place
+                else None
+            )
             if now is not None and now.index_inode == self._opened.superblock.index_inode:
                 return
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
@@ -502,7 +515,7 @@ class Engine:
     def read(self, function: Callable[[Snapshot, *Args], T], *args: *Args) -> T:
         """Return `function(snapshot, *args)`. The snapshot is valid only during that call. Raises `ClosedError`."""
         if self._needs_reopening or not self.is_open:
-            self.use()
+            self.check_open()
         opened = self.index
         with opened.reading, opened.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
             if self._schedule_changes[0] != self._seen_changes:
@@ -523,7 +536,7 @@ class Engine:
     def wait_until_readable(self) -> None:
         """Block for as long as `read` would have to wait."""
         if self._needs_reopening:
-            self.use()
+            self.check_open()
         is_free_within(self.index.reading, None)
 
     @property
@@ -535,7 +548,7 @@ class Engine:
     def reading(self) -> threading.RLock:
         """For `storage` only, to read raw rows: `with engine.reading, engine.snapshot() as transaction`."""
         if self._needs_reopening or not self.is_open:
-            self.use()
+            self.check_open()
         return self.index.reading
 
     def snapshot(self) -> lmdb.Transaction:
@@ -645,7 +658,7 @@ class Engine:
         was_in_use = any(lifecycle.is_own(one) or not is_free_within(one, 0) for one in locks)
         self.index.abandon(is_in_use=was_in_use and lifecycle.was_fork_unprepared)
         with contextlib.suppress(StoreGoneError):
-            self.place = self.here()
+            self.place = self.current_location()
         self.journal.close()
         self.wakeup.close()
         self.member_files.close()
@@ -694,7 +707,7 @@ def _known(place: Place) -> Engine | None:
         return None
     engine = _engines.get(identity) if identity else None
     if engine is not None:
-        engine.use()
+        engine.check_open()
     return engine
 
 

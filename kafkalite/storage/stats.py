@@ -48,14 +48,14 @@ def gather(engine: Engine) -> Stats:
         rows = index.rows(transaction, index.SEGMENTS)
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
         topics = partition_counts(transaction)
-    lag_seconds, lag_bytes = upload_state.lag(engine.here(), engine.journal.store_id, positions.tail, sizes)
-    free_bytes, size_bytes = _disk_space(engine.here().path)
+    lag_seconds, lag_bytes = upload_state.lag(engine.current_location(), engine.journal.store_id, positions.tail, sizes)
+    free_bytes, size_bytes = _disk_space(engine.current_location().path)
     return Stats(
         topics=len(topics),
         partitions=sum(topics.values()),
         segments=len(sizes),
         journal_bytes=sum(sizes.values()) + positions.spare_size,
-        index_bytes=disk.used_bytes(engine.here().index),
+        index_bytes=disk.used_bytes(engine.current_location().index),
         era=positions.era,
         unpublished_bytes=_between(positions),
         commits=positions.commits,

@@ -58,7 +58,7 @@ def bound(store: kafkalite.Store) -> float:
     settings, engine = store.settings, engine_of(store)
     usage = segment_space._usage(engine)
     live = sum(usage.live.values()) + sum(len(segments) for segments in usage.internal.values()) * KIB
-    index = disk.used_bytes(engine.here().index)
+    index = disk.used_bytes(engine.current_location().index)
     return float(live / settings["cleaner_min_live_ratio"] + 3 * settings["segment_bytes"] + 3 * index)
 
 
@@ -120,7 +120,7 @@ def watch(store: kafkalite.Store, month: Month, done: threading.Event) -> None:
     try:
         while not done.wait(0.1):
             month.most_used = max(month.most_used, used(store))
-            with CleanerLock(engine_of(store).here().file, shared=True, timeout=60):
+            with CleanerLock(engine_of(store).current_location().file, shared=True, timeout=60):
                 month.most_beyond = max(month.most_beyond, int(used(store) - bound(store)))
     except BaseException as error:
         month.errors.append(error)

@@ -176,7 +176,7 @@ def run(
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
-    group._store._handle.use_to_write()
+    group._store._handle.check_writable()
     backend, settings = group._backend, _error_settings(group, on_error, dead_letter)
     job = Job(
         backend.opener(), type(group), group.group_id, group._subscription, settings,
@@ -210,7 +210,7 @@ def run_share_group(
     check_count("workers", workers, MAX_WORKERS)
     group._check_open()
     _refuse_entered(group, is_entered=group._is_entered)
-    group._backend.use()
+    group._backend.check_open()
     config = _share_config(group, retries, dead_letter)
     job = Job(
         group._backend.opener(), type(group), group.group_id, config, {},

@@ -171,7 +171,7 @@ class LocalMember:
     # Reading
 
     def end_offsets(self) -> dict[int, int]:
-        self._engine.use()
+        self._engine.check_open()
         if self._engine.positions().catalog != self.membership.catalog:
             self._is_synced = False  # topics were created or deleted: apply that before the next read
         ends: dict[int, int] = {}

@@ -35,8 +35,8 @@ Where this departs from Kafka, and why:
 - A change of `assignors` has an effect only if it changes the group's choice, but then immediately, not with the next
   rebalance.
 
-INV-5: a partition has at most one owner at any moment. A member that must revoke a partition still owns it. `check`
-proves this, and that every member's state fits its partitions.
+A partition has at most one owner at any moment. A member that must revoke a partition still owns it. `check` verifies
+this, and that every member's state fits its partitions.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -211,7 +211,7 @@ class Group:
         }  # fmt: skip
 
     def check(self) -> list[str]:
-        """Return the violations of INV-5. There should never be any."""
+        """Return the violations of the rule that a partition has one owner. There should never be any."""
         problems = [problem for member in self.members.values() for problem in self._problems(member)]
         problems += _duplicates("owned by", {one.member_id: one.owned for one in self.members.values()})
         problems += _duplicates("the target of", self.target)

@@ -98,7 +98,7 @@ class LocalReader:
             if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._engine.is_open:
-                self._engine.use()
+                self._engine.check_open()
             reader = self._next_reader(deadline)
             at = max(reader.start, reader.log.offset)
             self._taken = reader, at

@@ -61,7 +61,7 @@ class LocalShareMember:
         self._turn = 0
 
     def join(self) -> None:
-        self._engine.use()  # a forked child reopens the store, with member files of its own
+        self._engine.check_open()  # a forked child reopens the store, with member files of its own
         self._check_group_config()
         topics = [source.topic.name for source in self._config.sources]
         file = self._engine.member_files.create(self._file_name)

@@ -124,7 +124,7 @@ class KafkaCluster:
 
         `on_error` is called with the errors of its connections.
         """
-        self.use()
+        self.check_open()
         own = {"logger": log(), "error_cb": on_error or self._record_error}
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
@@ -145,13 +145,13 @@ class KafkaCluster:
     @property
     def admin(self) -> AdminClient:
         """This process's admin client."""
-        self.use()
+        self.check_open()
         process = lifecycle.forks
         if process not in self._admins:
             self._admins[process] = self.client(AdminClient)
         return self._admins[process]
 
-    def use(self) -> None:
+    def check_open(self) -> None:
         """Raise `ClosedError` unless this is open."""
         lifecycle.notice_fork()
         if not self.is_open:

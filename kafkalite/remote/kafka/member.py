@@ -239,7 +239,7 @@ class KafkaMember:
 
     def _fetch(self, seconds: float) -> None:
         """Queue the library's fetched messages, waiting at most `seconds` for the first."""
-        self._cluster.use()
+        self._cluster.check_open()
         if self._corrupt is not None:
             raise self._corrupt
         self._apply_pauses()

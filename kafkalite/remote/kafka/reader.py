@@ -170,7 +170,7 @@ class KafkaReader:
                 raise StopIteration
             if self._failure is not None:
                 raise self._failure
-            self._cluster.use()
+            self._cluster.check_open()
             lifecycle.before_waiting()
             self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():

@@ -202,7 +202,7 @@ class TransactionalClients:
                         client.finish_commit(min(deadline.left(), TRANSACTION_TIMEOUT_MS / 1000), what)
                         in_doubt.remove(client)
 
-    def use(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
+    def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
         """Call `work` with a client that is ready for a transaction."""
         with self._lock if self._name is not None else threading.Lock():
             self.settle(deadline)
@@ -294,7 +294,7 @@ class KafkaWriter:
     # Records without a transaction
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
-        self._cluster.use()
+        self._cluster.check_open()
         for is_atomic, some in groupby([one for one in commits if not one.is_done], _needs_transaction):
             if not is_atomic:
                 self._produce(list(some))
@@ -346,13 +346,13 @@ class KafkaWriter:
         """A cluster checks offsets only when they are sent, which is at the commit."""
 
     def commit_transaction(self, commit: Commit, timeout: float) -> None:
-        self._cluster.use()
+        self._cluster.check_open()
         appends = self._prepare(commit)
         for sent in commit.group_offsets:
             for topic in sent.topics.values():
                 self._cluster.refuse_replaced(topic)
         deadline = Deadline(timeout)
-        self._transactional.use(partial(self._transact, commit, appends, deadline), deadline)
+        self._transactional.run(partial(self._transact, commit, appends, deadline), deadline)
         with suppress(KafkaliteError):  # it is committed, whatever this lookup says
             self._await_visible(appends)
 

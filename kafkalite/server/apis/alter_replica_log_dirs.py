@@ -24,7 +24,7 @@ async def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call
 
 def _handle(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
     refusal = 0 if call.allows("CLUSTER") else REFUSALS["CLUSTER"]
-    path = str(call.broker.engine.here().path)
+    path = str(call.broker.engine.current_location().path)
     codes: dict[str, dict[int, int]] = {}
     for directory in request.dirs:
         code = refusal or (0 if directory.path == path else ErrorCode.LOG_DIR_NOT_FOUND)

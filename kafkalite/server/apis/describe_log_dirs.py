@@ -42,7 +42,7 @@ def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsRespo
         )
         for name, partitions in groupby(found, lambda one: one.topic)
     ]
-    path = call.broker.engine.here().path
+    path = call.broker.engine.current_location().path
     result = DescribeLogDirsResult(
         error_code=0,
         log_dir=str(path),

@@ -116,7 +116,7 @@ class ServedMember:
 
     def enter(self, topics: Sequence[str]) -> None:
         """Become a member, or change the topics. Raises `RefusalError` if the group has members of another type."""
-        self._engine.use()
+        self._engine.check_open()
         self._configure()
         with self._entering:  # a heartbeat and a session may come at the same time
             self._enter(topics)

@@ -133,7 +133,7 @@ class Cleaner:
             self._defer(0)
             return
         try:
-            with CleanerLock(engine.here().file, shared=False, timeout=0):
+            with CleanerLock(engine.current_location().file, shared=False, timeout=0):
                 self._free(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(LATER_SECONDS)
@@ -186,8 +186,8 @@ class Cleaner:
         engine = self._engine()
         if engine is None:
             return CompactReport()
-        engine.use()
-        with CleanerLock(engine.here().file, shared=False, timeout=timeout):
+        engine.check_open()
+        with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
             self._is_owed = False
             started_ms, report = clock.now_ms(), CompactReport()
             try:

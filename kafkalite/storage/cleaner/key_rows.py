@@ -27,7 +27,7 @@ def build(
     `switch_on` must change the topic's setting, and call its argument in the same transaction: that writes the rows of
     the last records. Raises `TopicSettingsError` for a key in a partition that it does not belong to.
     """
-    with CleanerLock(engine.here().file, shared=False, timeout=DEFAULT_TIMEOUT):
+    with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
         if engine.current(topic).settings["key_index"]:  # another process was faster
             return
         delete_stale(engine)

@@ -171,7 +171,9 @@ def free_segments(engine: Engine) -> Freed:
         delete_rows(engine)
     occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
     dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
-    dead -= upload_state.retained(engine.here(), engine.journal.store_id, {one: usage.sizes[one] for one in dead})
+    dead -= upload_state.retained(
+        engine.current_location(), engine.journal.store_id, {one: usage.sizes[one] for one in dead}
+    )
     if not dead:
         return Freed()
     engine.flush()  # makes the copies durable

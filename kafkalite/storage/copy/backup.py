@@ -99,10 +99,10 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
     with _errors_named(place):
         _refuse_existing(place)
         disk.make_directory(place.path.parent)
-        engine.use()
-        access = engine.here().access()
+        engine.check_open()
+        access = engine.current_location().access()
         with staging_for(place, access) as staging:
-            with CleanerLock(engine.here().file, shared=True, timeout=DEFAULT_TIMEOUT):
+            with CleanerLock(engine.current_location().file, shared=True, timeout=DEFAULT_TIMEOUT):
                 positions = _copy_index(engine, staging)
                 now = superblock_of(engine)
                 report = _copy_journal(engine, staging, now.store_id, positions, progress or _ignore_progress)
@@ -264,7 +264,7 @@ def _copy_index(engine: Engine, staging: Place) -> Positions:
 
 def superblock_of(engine: Engine) -> Superblock:
     """Return the source's superblock. Its id and era do not change while the store is open."""
-    place = engine.here()
+    place = engine.current_location()
     fd = disk.open_file(place.file, write=False)
     try:
         found = superblock.read(fd, str(place.path))

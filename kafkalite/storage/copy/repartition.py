@@ -170,7 +170,7 @@ def _free_space(engine: Engine) -> None:
     """Free the logs that no topic has. After an error, the next regular cleaning does that."""
     with (
         contextlib.suppress(KafkaliteError, OSError),
-        CleanerLock(engine.here().file, shared=False, timeout=DEFAULT_TIMEOUT),
+        CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT),
     ):
         segment_space.delete_rows(engine)
         segment_space.free_segments(engine)

@@ -46,7 +46,7 @@ class Span(NamedTuple):
 
 def durable_end(engine: Engine) -> End:
     """Return the journal's end, once everything before it is durable and published. Flushes if necessary."""
-    engine.use()
+    engine.check_open()
     now = engine.positions()
     if min(now.durable, now.published) < now.tail:
         engine.flush()

@@ -25,9 +25,9 @@ The space of a removed segment becomes a hole. If the file system has no holes, 
 to a stub instead, and a single file keeps the space. Nothing reads a removed segment beyond its header.
 
 An open store is accessed through descriptors, because a user may move it and create another store at its old path.
-`Root` keeps the directory or the single file open, and `Engine.here` finds its current path. A deleted store raises
-`StoreGoneError` at the next flush or roll. After each flush, `Root` reads only the descriptor's name, and checks the
-files if that has changed: `fstat` would slow the next flush (see `disk.file_size`).
+`Root` keeps the directory or the single file open, and `Engine.current_location` finds its current path. A deleted
+store raises `StoreGoneError` at the next flush or roll. After each flush, `Root` reads only the descriptor's name, and
+checks the files if that has changed: `fstat` would slow the next flush (see `disk.file_size`).
 
 A single-file store opens its file twice, for the locks and for the data. A Python map duplicates its descriptor, and an
 OFD lock lasts while any duplicate is open, so a map in a forked child would keep a killed parent's locks.

@@ -1,8 +1,7 @@
 """Check: prove that a store's index matches its journal, even while the store is in use.
 
-INV-1: what lies before `published` is in the index, readable, and passes its checksums. INV-2: offsets have no gaps.
-INV-3: the derived tables are a function of the journal. The check reads the journal from end to end, derives the tables
-again into a temporary index, and compares both row by row. Offsets without records must be known as lost: a repair
+It verifies invariants 1 to 3 of docs/reading-the-source.md. It reads the journal from end to end, derives the tables
+again into a temporary index, and compares both row by row. Offsets without a batch must be known as lost: a repair
 leaves the fact `["lost", log]` in log 0.
 
 Other processes may continue; only the cleaner waits. What lies before the tail never changes, so the check reads the
@@ -120,8 +119,8 @@ class Report:
 
 def check_open_store(engine: Engine, progress: Progress | None = None) -> Report:
     """`check` for a store that this process has open."""
-    engine.use()
-    return check(engine.index, engine.journal, engine.here(), progress)
+    engine.check_open()
+    return check(engine.index, engine.journal, engine.current_location(), progress)
 
 
 def check(environment: Index, journal: Journal, place: Place | None = None, progress: Progress | None = None) -> Report:

@@ -211,7 +211,7 @@ class Follower:
             if extent.number > last:
                 self._journal.forget(extent.number)
                 self._journal.segments.remove(extent.number)
-        disk.flush_directory(self._engine.here().directory)
+        disk.flush_directory(self._engine.current_location().directory)
 
     # The index
 

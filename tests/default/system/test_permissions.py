@@ -37,7 +37,7 @@ def use_everything(path: Path) -> Iterator[None]:
     """Make a store create each kind of file, and yield while they exist."""
     with kafkalite.connect(path) as store:
         topic, engine = store.topic("t"), engine_of(store)
-        checkpoint.take(engine.index, engine.here(), lambda _: None)
+        checkpoint.take(engine.index, engine.current_location(), lambda _: None)
         topic.append_many([bytes(400_000)] * 3)
         for name in ("backup.klite", "backup"):
             store.backup(path.with_name(name), progress=lambda *_: None)

@@ -151,7 +151,7 @@ class Scribe:
     def take_checkpoint(self) -> None:
         """Copy the index for a recovery. As above."""
         engine = engine_of(self.store)
-        checkpoint.take(engine.index, engine.here(), lambda _: engine.flush())
+        checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
 
     def alter_store(self, **settings: Any) -> None:
         self._commit(lambda: self.store.alter(**settings), {})

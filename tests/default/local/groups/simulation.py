@@ -2,7 +2,7 @@
 
 Each client has in hand what it was told to use, hears the group's word late or never, gives up slowly, dies, stops,
 comes back. Targets are computed, installed late, or lost. After every event the group must be sound (`Group.check`,
-which is INV-5, and what is said in `World.judge`); when the storm is over the group must come to rest with every
+which is invariant 5, and what is said in `World.judge`); when the storm is over the group must come to rest with every
 partition of every subscribed topic in somebody's hand.
 """
 

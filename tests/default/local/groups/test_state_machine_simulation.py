@@ -1,4 +1,4 @@
-"""Groups from seeds (F9): INV-5 after every event, rest after every storm, and broken groups that must be noticed."""
+"""Random groups: one owner per partition after every event, convergence after faults, and bugs that are detected."""
 
 from collections.abc import Mapping
 

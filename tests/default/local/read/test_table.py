@@ -110,7 +110,7 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
         for log_id in topic._state.log_ids:
             compact(engine_of(store), log_id, topic.settings, is_asked=True)
         assert_unchanged()
-    checkpoint.take(engine_of(store).index, engine_of(store).here(), lambda _: store.flush())
+    checkpoint.take(engine_of(store).index, engine_of(store).current_location(), lambda _: store.flush())
     change(20)
     store.flush()
     abandon(store)

@@ -49,7 +49,7 @@ def take(store: kafkalite.Store) -> None:
 
     def is_taken() -> bool:
         try:
-            checkpoint.take(engine.index, engine.here(), lambda _: engine.flush())
+            checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
         except StoreBusyError:  # the background thread is taking one
             return False
         return True
@@ -142,12 +142,12 @@ def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: P
         for _ in range(4):
             busy.append(bytes(6000))
         take(store)
-        assert not checkpoint.is_due(engine.index, engine.here())
+        assert not checkpoint.is_due(engine.index, engine.current_location())
         for _ in range(40):
             busy.append(bytes(6000))
         busy.delete_records(busy.end_offsets())
         cleaner_of(engine).clean()
-        assert checkpoint.is_due(engine.index, engine.here())
+        assert checkpoint.is_due(engine.index, engine.current_location())
 
 
 def test_what_lies_before_a_checkpoint_is_not_read(

@@ -71,7 +71,7 @@ def test_a_restored_checkpoint_grows(path: Path) -> None:
     with kafkalite.connect(path, durability="none") as store:
         engine, topic = engine_of(store), store.topic("t", key_index=True)
         topic.append(b"", key=KEYS[0])
-        checkpoint.take(engine.index, engine.here(), lambda _: engine.flush())
+        checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
         topic.append_many(KEYS[1:], keys=KEYS[1:])
         found = superblock_of(engine)
     place = resolve(path)
