@@ -28,7 +28,7 @@ def log() -> "logging.Logger":
     return found
 
 
-class Guard:
+class FailureGuard:
     """A reusable `with` block around a background task: an exception is logged, and does not stop the task's loop.
 
     A task may fail several times a second, so only its 1st, 2nd, 4th, 8th … failure is logged.

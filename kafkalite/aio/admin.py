@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_thread
 from kafkalite.api import admin as sync
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store
@@ -48,9 +48,9 @@ class Admin:
     alter_group = in_thread(sync.Admin.alter_group)
     delete_group = in_thread(sync.Admin.delete_group)
 
-    brokers = in_thread(sync.Admin.brokers, CHORES)
-    stats = in_thread(sync.Admin.stats, CHORES)
-    partition_stats = in_thread(sync.Admin.partition_stats, CHORES)
+    brokers = in_thread(sync.Admin.brokers, MAINTENANCE)
+    stats = in_thread(sync.Admin.stats, MAINTENANCE)
+    partition_stats = in_thread(sync.Admin.partition_stats, MAINTENANCE)
 
     @property
     def cluster_id(self) -> str:
@@ -66,4 +66,4 @@ class Admin:
             source: The store to match. Nothing happens unless both stores are files or directories.
         """
         admin = self._use()
-        await self._context.threads.call(lambda: admin.copy_permissions(source._sync), CHORES)
+        await self._context.threads.call(lambda: admin.copy_permissions(source._sync), MAINTENANCE)

@@ -13,8 +13,8 @@ from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
-from kafkalite.system.loop.threads import READS, OwnThread, Threads, outcome
-from kafkalite.system.loop.waiting import Watch
+from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, outcome
+from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Sleeper
 
 T = TypeVar("T")
@@ -39,9 +39,9 @@ class Context:
         lifecycle.reset_in_child(self._after_fork)
 
     def _reset(self) -> None:
-        self.lookups = OwnThread()
+        self.lookups = DedicatedThread()
         """Runs the lookups of a connection, in the order in which tasks start them."""
-        self._watch: Watch | None = None
+        self._watch: LogWatcher | None = None
 
     def _after_fork(self) -> None:
         self.threads.begin()
@@ -53,12 +53,12 @@ class Context:
         if self.is_closed:
             raise ClosedError(f"the store {self.backend.location} is closed: open it again with aio.connect()")
 
-    def watch(self) -> Watch:
+    def watch(self) -> LogWatcher:
         """Return the watch of the running loop, for a local store."""
         loop = asyncio.get_running_loop()
         if self._watch is None or self._watch.loop is not loop:
             self._abandon_closed_loop()
-            self._watch = Watch(self._new_sleeper, loop)
+            self._watch = LogWatcher(self._new_sleeper, loop)
         return self._watch
 
     def _new_sleeper(self) -> Sleeper:

@@ -1,7 +1,7 @@
 """The asynchronous iterators that `read` and `batches` return, built on a backend's `Reader`.
 
 Index lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields
-to other tasks, and an iterator that follows a topic sleeps on the loop's `Watch`.
+to other tasks, and an iterator that follows a topic sleeps on the loop's `LogWatcher`.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import OwnThread, outcome
+from kafkalite.system.loop.threads import DedicatedThread, outcome
 from kafkalite.system.loop.waiting import NothingYet
 
 K = TypeVar("K")
@@ -106,7 +106,7 @@ class ThreadFeed(_Feed[S]):
 
     def __init__(self, context: Context, begin: Callable[[], S]) -> None:
         super().__init__(context, begin, in_thread=True)
-        self._thread = OwnThread()
+        self._thread = DedicatedThread()
         self._taking: Future[Any] | None = None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:  # noqa: ARG002  (`what` applies it)

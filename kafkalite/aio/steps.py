@@ -16,7 +16,7 @@ from kafkalite.aio.context import Context
 from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import COMMITS, OwnThread, outcome
+from kafkalite.system.loop.threads import COMMITS, DedicatedThread, outcome
 from kafkalite.system.loop.waiting import NothingYet
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class Steps:
         """Reset to no running step, initially and in a forked child, which has none of the parent's threads."""
         self._last: Future[Any] | None = None
         self._is_taking = False
-        self._thread = OwnThread() if self._context.is_remote else None  # its steps wait for the network
+        self._thread = DedicatedThread() if self._context.is_remote else None  # its steps wait for the network
 
     @property
     def is_idle(self) -> bool:

@@ -44,7 +44,7 @@ from kafkalite.storage.copy.backup import BackupReport
 from kafkalite.storage.repair.check import Report
 from kafkalite.system import lifecycle
 from kafkalite.system.loop.batching import BatchQueue
-from kafkalite.system.loop.threads import CHORES, Threads, call_in_loop, outcome
+from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
@@ -580,7 +580,7 @@ class Store:
         self._context.check_open()
         return self._context.backend.admin.settings(may_block=False)
 
-    ping = in_thread(sync.Store.ping, CHORES)
+    ping = in_thread(sync.Store.ping, MAINTENANCE)
     flush = in_thread(sync.Store.flush)
 
     async def check(self, *, progress: Progress | None = None) -> Report:
@@ -660,7 +660,7 @@ class Store:
         self._context.check_open()
         reported = _Progress(asyncio.get_running_loop(), progress)
         try:
-            return await self._context.threads.call(lambda: work(reported), pool=CHORES)
+            return await self._context.threads.call(lambda: work(reported), pool=MAINTENANCE)
         except (asyncio.CancelledError, GeneratorExit):
             reported.stop = ClosedError("the task that started this operation was canceled")
             raise

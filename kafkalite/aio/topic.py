@@ -19,7 +19,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.system.clock import check_timeout
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
@@ -221,7 +221,7 @@ class Topic(Generic[K, V]):
                 yield record
             after = rows[-1][0]
 
-    scheduled_count = in_thread(sync.Topic.scheduled_count, CHORES)
+    scheduled_count = in_thread(sync.Topic.scheduled_count, MAINTENANCE)
 
     # Reading
 
@@ -368,7 +368,7 @@ class Topic(Generic[K, V]):
     delete_records = in_thread(sync.Topic.delete_records)
     beginning_offsets = as_lookup(sync.Topic.beginning_offsets)
     end_offsets = as_lookup(sync.Topic.end_offsets)
-    offsets_for_time = in_thread(sync.Topic.offsets_for_time, CHORES)
+    offsets_for_time = in_thread(sync.Topic.offsets_for_time, MAINTENANCE)
 
 
 def handle_of(topic: Any) -> Any:

@@ -91,7 +91,7 @@ class _Buffer:
         self.open: dict[int, PendingBatch] = {}
         self.scheduled: dict[int, PendingBatch] = {}
         """The same for scheduled records, which have batches of their own."""
-        self.sticky = encoder.next_turn()
+        self.sticky = encoder.next_keyless_partition()
 
 
 class _SendTarget:
@@ -409,7 +409,7 @@ class Producer:
         self._open_batches.pop(batch, None)
         batch.seal()
         if buffer.sticky == batch.partition:
-            buffer.sticky = buffer.encoder.next_turn()
+            buffer.sticky = buffer.encoder.next_keyless_partition()
         if batch.count:
             self._queue.add([batch])
 

@@ -726,7 +726,7 @@ class Store:
             UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.check_writable()
-        return cleaner_of(local_engine(self._backend, "compact()")).clean(is_asked=True, progress=progress)
+        return cleaner_of(local_engine(self._backend, "compact()")).clean(force=True, progress=progress)
 
     def close(self) -> None:
         """Flush and close the store, along with its producers and groups. Calling it again does nothing.

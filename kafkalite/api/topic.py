@@ -133,7 +133,7 @@ class Topic(Generic[K, V]):
         state = self._now()
         config_table.check_topic(state.settings | wanted)
         if partitions is not None:
-            state.missing(partitions)  # raises InvalidPartitionsError
+            state.partitions_to_add(partitions)  # raises InvalidPartitionsError
         self._backend.topics.alter(state, wanted, partitions)
 
     # Appending
@@ -299,7 +299,7 @@ class Topic(Generic[K, V]):
             expected = expected if expected is None or due else expected + batch.count
         commit = Commit(appends)
         if not appends:
-            commit.expectations = self._encoder.expectations_of_nothing(partition, expected, expected_key_offset)
+            commit.expectations = self._encoder.expectations_without_records(partition, expected, expected_key_offset)
             self._handle.writer.validate((), (), bool(commit.expectations))
         elif expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)

@@ -92,7 +92,7 @@ class _Batches:
         if key is not None:
             return encoder.partition_of(key)
         if encoder.state not in self._sticky:
-            self._sticky[encoder.state] = encoder.next_turn()
+            self._sticky[encoder.state] = encoder.next_keyless_partition()
         return self._sticky[encoder.state]
 
     def open(
@@ -555,7 +555,7 @@ class Transaction:
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
             self._check_room(size + batches * MAX_OVERHEAD)
             if not parts:
-                for one in encoder.expectations_of_nothing(partition, expected_end_offset, expected_key_offset):
+                for one in encoder.expectations_without_records(partition, expected_end_offset, expected_key_offset):
                     self._expectations.append(
                         one._replace(offset=one.offset - self._batches.count(one.log_id, encoder))
                     )

@@ -30,7 +30,7 @@ from kafkalite.backup.bucket import BATCH, MAX_OBJECT_BYTES, Bucket, is_number, 
 from kafkalite.errors import BackupError, CorruptRecordError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.copy.shipping import Piece
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 
 MAGIC: Final = b"klbackup"
 FORMAT_VERSION: Final = 1
@@ -45,7 +45,7 @@ MAX_ERA: Final = 2**31 - 2**24
 """Kafka's leader epoch has 31 bits, and a restore raises the era."""
 MAX_FIELD_BYTES: Final = 1 << 16
 MAX_PIECES: Final = 1 << 20
-NOWHERE: Final = End(0, 0)
+NOWHERE: Final = JournalEnd(0, 0)
 
 
 class Entry(NamedTuple):
@@ -59,9 +59,9 @@ class Entry(NamedTuple):
     """When the upload began. It increases strictly along the log, except where `clock` has an object."""
     era: int
     """In `restores`: the era of the log's last object at that time."""
-    start: End = NOWHERE
+    start: JournalEnd = NOWHERE
     """In the log: the `end` of the previous object, or `NOWHERE` if the chain restarts."""
-    end: End = NOWHERE
+    end: JournalEnd = NOWHERE
     """The end of a commit, up to which the journal is restored: in the log, `generations` and `restores`."""
     total_bytes: int = 0
     """In the log: the journal bytes in it so far. In `generations`: that number at its beginning, minus the snapshot's
@@ -146,7 +146,7 @@ def _unpack(stream: Any, *, with_pieces: bool) -> Entry:
     _require(count <= MAX_PIECES and max(entry.time_ms, entry.began_ms) < MAX_TIME_MS and entry.era < MAX_ERA)
     _require(min(entry.time_ms, entry.began_ms, entry.era, *entry.start, *entry.end) >= 0)
     pieces = [take((int, bytes)) for _ in range(count if with_pieces else 0)]
-    return entry._replace(start=End(*entry.start), end=End(*entry.end), pieces=pieces)
+    return entry._replace(start=JournalEnd(*entry.start), end=JournalEnd(*entry.end), pieces=pieces)
 
 
 def _require(is_valid: bool) -> None:

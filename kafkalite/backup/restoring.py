@@ -219,7 +219,7 @@ class _Restore:
             log().warning("the restored store may need another URL for its own backup: %s", str(error))
             return token + 1 + int.from_bytes(me) % UNCLAIMED_TOKENS
 
-    def _add_log(self, builder: shipping.Builder, last: Entry, sizes: Mapping[int, int]) -> Entry:
+    def _add_log(self, builder: shipping.StoreBuilder, last: Entry, sizes: Mapping[int, int]) -> Entry:
         """Add the log after a generation's beginning; return the last object that was added."""
         numbers, restart = range(last.number + 1, max(sizes, default=0) + 1), None
         try:

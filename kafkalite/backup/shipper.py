@@ -26,11 +26,11 @@ from kafkalite.errors import (
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
 from kafkalite.storage.copy import shipping
-from kafkalite.storage.copy.shipping import Span
+from kafkalite.storage.copy.shipping import JournalSpan
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import upload_state
 from kafkalite.storage.journal.upload_state import UploadState
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
@@ -59,9 +59,9 @@ class Policy(NamedTuple):
 class _Snapshot:
     """A snapshot that is being uploaded."""
 
-    spans: list[Span]
+    spans: list[JournalSpan]
     """What is left to upload."""
-    end: End
+    end: JournalEnd
     size: int
     time_ms: int
     beginning: Entry | None = None
@@ -173,7 +173,7 @@ class Shipper:
 
     def _refuse_foreign(self, found: Entry) -> None:
         engine, url, now = self._engine, self._bucket.url, self._engine.positions()
-        is_replica, path = bool(engine.replica[0]), engine.place.path
+        is_replica, path = bool(engine.replica.id), engine.place.path
         if found.store_id != engine.journal.store_id:
             problem = (
                 f"is the backup of another store (id {found.store_id.hex()}, and {path} has "
@@ -188,13 +188,13 @@ class Shipper:
                 f"{url} has later commits than {path}, from leader epoch {found.era}: this host no longer "
                 "leads. If the replicated store was recreated from an older copy, choose another URL"
             )
-        elif not (problem := self._fencing_problem(found, End(now.tail, now.chain), now.era // RESTORE_ERAS)):
+        elif not (problem := self._fencing_problem(found, JournalEnd(now.tail, now.chain), now.era // RESTORE_ERAS)):
             return
         if not is_replica:  # a replica keeps running, and its lag must show the problem
             self.release()
         raise ConfigError(f"{url} {problem}")
 
-    def _fencing_problem(self, found: Entry, end: End, token: int) -> str:
+    def _fencing_problem(self, found: Entry, end: JournalEnd, token: int) -> str:
         """Return why a copy of the backed-up store may not take the URL; empty if it may.
 
         Only a restore's claim allows a copy to lack commits of the log, and only while the log has the same writer.
@@ -204,11 +204,13 @@ class Shipper:
             with contextlib.suppress(CorruptRecordError):
                 shipping.spans_between(journal, found.end, end)
                 return ""
-            if token == owner and (self._engine.replica[0] or not shipping.lacks(journal, found.end, found.era, end)):
+            if token == owner and (
+                self._engine.replica.id or not shipping.lacks_commits(journal, found.end, found.era, end)
+            ):
                 return ""
             claim = archive.read_intact(self._bucket, RESTORES, token)
-            if token == owner or claim is None or shipping.lacks(journal, claim.end, claim.era, end):
-                return "" if self._engine.replica[0] and claim is None else (  # elections raise a replica's era
+            if token == owner or claim is None or shipping.lacks_commits(journal, claim.end, claim.era, end):
+                return "" if self._engine.replica.id and claim is None else (  # elections raise a replica's era
                     f"has commits that {path} lacks, and no record that this copy was restored from it: restore it "
                     "from this URL, with credentials that may write, or choose another URL"
                 )  # fmt: skip
@@ -258,7 +260,7 @@ class Shipper:
             f"{self._engine.place.path}: run only one uploader for a URL"
         )
 
-    def _append(self, start: End, end: End, pieces: list[shipping.Piece]) -> None:
+    def _append(self, start: JournalEnd, end: JournalEnd, pieces: list[shipping.Piece]) -> None:
         """Add an object to the log. The new head may instead be an earlier attempt."""
         head, began_at = self._head, clock.boot_ms()
         if head.number >= MAX_NUMBER:
@@ -283,13 +285,13 @@ class Shipper:
             raise self._conflict(later.name)
         return numbers
 
-    def _upload_log(self, end: End, time_ms: int) -> None:
+    def _upload_log(self, end: JournalEnd, time_ms: int) -> None:
         """Upload the journal up to `end`, which was its end at that time, if it continues the log."""
         journal = self._engine.journal
         while self._head.end != end:
             try:
                 spans = shipping.spans_between(journal, self._head.end, end)
-                pieces, reached, _ = shipping.take(journal, spans, OBJECT_BYTES)
+                pieces, reached, _ = shipping.read_pieces(journal, spans, OBJECT_BYTES)
             except CorruptRecordError as error:
                 self._restart(
                     f"{self._engine.place.path} does not continue it ({error}): the store was restored, repaired or "
@@ -349,7 +351,7 @@ class Shipper:
         deadline = Deadline(self._policy.interval)
         while snapshot.spans:
             try:
-                pieces, _, rest = shipping.take(self._engine.journal, snapshot.spans, OBJECT_BYTES)
+                pieces, _, rest = shipping.read_pieces(self._engine.journal, snapshot.spans, OBJECT_BYTES)
             except CorruptRecordError as error:
                 self._snapshot, self._renew_at = None, clock.boot_ms() + REVIEW_MS
                 raise CorruptRecordError(

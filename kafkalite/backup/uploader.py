@@ -191,7 +191,7 @@ class Uploader:
                     return True
                 is_done, self._refusal = self._shipper.step(), ""
             except FATAL as error:
-                if self._engine.replica[0] and not isinstance(error, ClosedError):
+                if self._engine.replica.id and not isinstance(error, ClosedError):
                     self._shipper.forget_bucket()
                     self._refusal = f"its backup is refused: {error}"
                 else:
@@ -205,7 +205,7 @@ class Uploader:
 
     def _pause(self, seconds: float) -> None:
         """Wait until the next step is due. In a replica, that is also when an epoch opens or its leader steps down."""
-        deadline, is_replica = Deadline(seconds), bool(self._engine.replica[0])
+        deadline, is_replica = Deadline(seconds), bool(self._engine.replica.id)
         with contextlib.suppress(KafkaliteError):  # the next step reports it
             while not self._stopping.wait(min(deadline.left(), ROLE_SECONDS) if is_replica else seconds):
                 if not is_replica or deadline.passed() or self._current_role() != self._role:
@@ -215,7 +215,7 @@ class Uploader:
         """Read the bucket, and return the error. The next step would meet it again."""
         try:
             with self._stepping:
-                if not self._engine.replica[0]:
+                if not self._engine.replica.id:
                     self._shipper.resume()
                 else:
                     with contextlib.suppress(AuthenticationError):  # a host keeps running, and its leader retries

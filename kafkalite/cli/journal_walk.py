@@ -21,7 +21,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import Extent, Header
-from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk
 
 
@@ -98,7 +98,9 @@ class OpenJournal:
         if follower is not None:
             is_next = segment.number_of(follower.predecessor) == header.number
             return follower.predecessor if is_next else None
-        sealed = self.superblock.state is State.SEALED and segment.number_of(self.superblock.tail) == header.number
+        sealed = (
+            self.superblock.state is SuperblockState.SEALED and segment.number_of(self.superblock.tail) == header.number
+        )
         return self.superblock.tail if sealed else None
 
     def _ending(self, at: int, chain: int, stop: int | None, follower: Header | None) -> Iterator[Damage]:

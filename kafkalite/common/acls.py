@@ -10,7 +10,7 @@ from kafkalite.model import Acl, AclOperation, PatternType, Permission, Resource
 CLUSTER: Final = "kafka-cluster"
 """The name of the only resource of type CLUSTER."""
 ANY: Final = "*"
-POSSIBLE: Final[Mapping[ResourceType, Sequence[AclOperation]]] = {
+OPERATIONS_BY_RESOURCE: Final[Mapping[ResourceType, Sequence[AclOperation]]] = {
     "TOPIC": ("READ", "WRITE", "CREATE", "DELETE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"),
     "GROUP": ("READ", "DELETE", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"),
     "CLUSTER": (

@@ -31,6 +31,6 @@ def dead_letter(
         *letter_headers(source, columns.offsets[number], group_id, delivery_count, message),
     )
     key, value = columns.keys[number], columns.values[number]
-    partition = target.next_turn() if key is None else target.partition_of(key)
+    partition = target.next_keyless_partition() if key is None else target.partition_of(key)
     batch = target.seal([value], None if key is None else [key], clock.now_ms(), None, [headers])
     return Append(target.state.log_ids[partition], batch, target.state)

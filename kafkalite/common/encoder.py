@@ -121,7 +121,7 @@ class TopicEncoder(Generic[K, V]):
         self.key_serde = key
         self.value_serde = value
         self.partitions = KeyPartitions(state.partition_count)
-        self._turn = 0
+        self._keyless_partition = 0
         self._is_unused = True
         self._plan: _Plan = self._planned()
 
@@ -138,24 +138,24 @@ class TopicEncoder(Generic[K, V]):
         try:
             self.state.log_id(partition)
         except UnknownPartitionError:
-            self._now().log_id(partition)
+            self._refreshed().log_id(partition)
 
     def check_size(self, size: int) -> None:
         """Raise `RecordTooLargeError` unless the topic allows a record of this size now."""
-        if size > self.state.max_record_bytes and size > self._now().max_record_bytes:
+        if size > self.state.max_record_bytes and size > self._refreshed().max_record_bytes:
             raise too_large(self.state, size)
 
     def refuse_missing_key(self) -> None:
         """Raise `InvalidRecordError` if records need a key now."""
-        if self.state.is_compacted and self._now().is_compacted:
+        if self.state.is_compacted and self._refreshed().is_compacted:
             raise missing_key(self.state)
 
-    def _learn_partitions(self) -> None:
+    def _refresh_partitions(self) -> None:
         """Before the first record: while the topic is empty, another process may choose the number of partitions."""
-        self._now()
+        self._refreshed()
         self._is_unused = False
 
-    def _now(self) -> TopicState:
+    def _refreshed(self) -> TopicState:
         """Refresh the topic's state before rejecting a record, since another process may have changed a setting."""
         return self._current(self.state)
 
@@ -170,12 +170,12 @@ class TopicEncoder(Generic[K, V]):
         self.partition_of(b"")
         return self.partitions
 
-    def next_turn(self) -> int:
+    def next_keyless_partition(self) -> int:
         """Return the partition for records without a key: the next one for each batch."""
         count = self.state.partition_count
         if count == 1:
             return 0
-        self._turn = turn = (self._turn + 1) % count
+        self._keyless_partition = turn = (self._keyless_partition + 1) % count
         return turn
 
     def one(
@@ -189,9 +189,9 @@ class TopicEncoder(Generic[K, V]):
     ) -> tuple[int, SealedBatch]:
         """Return a batch of one record, and its partition."""
         state = self.state
-        settings, most, attributes, codec = self._plan
+        settings, max_bytes, attributes, codec = self._plan
         if settings is not state.settings:
-            settings, most, attributes, codec = self._planned()
+            settings, max_bytes, attributes, codec = self._planned()
         if expected is not None:
             self.check_expected(expected, partition)
         is_plain = value.__class__ is bytes and self.takes_bytes
@@ -206,7 +206,7 @@ class TopicEncoder(Generic[K, V]):
         if headers:
             pairs = header_tuple(headers)
             size += header_size(pairs)
-        if size > most:
+        if size > max_bytes:
             self.check_size(size)
         if partition is not None:
             try:
@@ -215,10 +215,10 @@ class TopicEncoder(Generic[K, V]):
                 self.check_partition(partition)
         elif raw_key is not None:
             if self._is_unused:
-                self._learn_partitions()
+                self._refresh_partitions()
             partition = self.partition_of(raw_key)
         else:
-            partition = self.next_turn()
+            partition = self.next_keyless_partition()
         if timestamp_ms is None:
             timestamp_ms = clock.wall_ns() // 1_000_000
         else:
@@ -252,7 +252,7 @@ class TopicEncoder(Generic[K, V]):
             raise ConfigError("expected_key_offset= applies to one key: pass key=, or keys= that are all the same")
         return Expectation(self.state, log_id, key, offset)
 
-    def expectations_of_nothing(
+    def expectations_without_records(
         self, partition: int | None, end_offset: int | None, key_offset: int | None
     ) -> list[Expectation]:
         """Return the preconditions of an append without records, which has no batch to carry them."""
@@ -308,11 +308,11 @@ class TopicEncoder(Generic[K, V]):
         expected: int | None,
         due_ms: int | None = None,
     ) -> list[tuple[int, SealedBatch]]:
-        """Return batches of at most about 1 MiB, with their partitions, in the order of the records."""
+        """Return batches of at max_bytes about 1 MiB, with their partitions, in the order of the records."""
         if expected is not None:
             self.check_expected(expected, partition)
         if self._is_unused:
-            self._learn_partitions()
+            self._refresh_partitions()
         if partition is not None:
             self.check_partition(partition)
         elif self.state.partition_count == 1:
@@ -341,11 +341,11 @@ class TopicEncoder(Generic[K, V]):
         count = len(values)
         if not (self.takes_bytes and 0 < count <= JOINED_VALUES and type(values[0]) is bytes):
             return None
-        most = min(self.state.max_record_bytes, BATCH_BYTES)
-        if len(values[0]) * count > most:  # probably too many; copying them to find out would be slow
+        max_bytes = min(self.state.max_record_bytes, BATCH_BYTES)
+        if len(values[0]) * count > max_bytes:  # probably too many; copying them to find out would be slow
             return None
         try:
-            return self.seal(values, None, clock.now_ms(), None, None) if len(b"".join(values)) <= most else None
+            return self.seal(values, None, clock.now_ms(), None, None) if len(b"".join(values)) <= max_bytes else None
         except TypeError:
             return None
 
@@ -368,12 +368,14 @@ class TopicEncoder(Generic[K, V]):
         count = len(given)
         raw = serialize_column(self.value_serde, given, "values", first)
         raw_keys = (
-            None if keys is None else serialize_column(self.key_serde, _as_long(keys, count, "keys"), "keys", first)
+            None
+            if keys is None
+            else serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
         )
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key()
-        pairs = None if headers is None else [header_tuple(one) for one in _as_long(headers, count, "headers")]
-        stamps = None if timestamps_ms is None else _as_long(timestamps_ms, count, "timestamps_ms")
+        pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]
+        stamps = None if timestamps_ms is None else _column_of_length(timestamps_ms, count, "timestamps_ms")
         if stamps is None and due_ms is not None and count:
             stamps = [due_ms] * count
         if not validate and (stamps is None or _are_int64(stamps)):
@@ -398,8 +400,11 @@ class TopicEncoder(Generic[K, V]):
         if count == 1:
             return [(0, columns)]
         if columns.keys is None:
-            return [(self.next_turn(), part) for part in columns.split(max(1, min(BATCH_BYTES, columns.size // count)))]
-        keyless = self.next_turn()
+            return [
+                (self.next_keyless_partition(), part)
+                for part in columns.split(max(1, min(BATCH_BYTES, columns.size // count)))
+            ]
+        keyless = self.next_keyless_partition()
         partitions = self.key_partitions()
         places: dict[int, list[int]] = {}
         for number, key in enumerate(columns.keys):
@@ -432,15 +437,15 @@ class RawColumns:
             self._size = _bytes_of(self.values) + (_bytes_of(self.keys) if self.keys else 0)
         return self._size
 
-    def sizes_over(self, most: int) -> Iterator[int]:
-        """Yield the sizes of the records that have more than `most` bytes."""
-        if self.headers is None and self.size <= most:
+    def sizes_over(self, max_bytes: int) -> Iterator[int]:
+        """Yield the sizes of the records that have more than `max_bytes` bytes."""
+        if self.headers is None and self.size <= max_bytes:
             return
         for number, value in enumerate(self.values):
             key = self.keys[number] if self.keys else None
             pairs = self.headers[number] if self.headers else NO_HEADERS
             size = len(value or b"") + len(key or b"") + header_size(pairs)
-            if size > most:
+            if size > max_bytes:
                 yield size
 
     def rows(self) -> Iterator[tuple[int, bytes | None, bytes | None, HeaderTuple]]:
@@ -460,7 +465,7 @@ class RawColumns:
         )
 
     def split(self, batch_bytes: int) -> "list[RawColumns]":
-        """Split the columns into runs of about `batch_bytes` each, with at most `MAX_BATCH_RECORDS` records."""
+        """Split the columns into runs of about `batch_bytes` each, with at max_bytes `MAX_BATCH_RECORDS` records."""
         count = len(self.values)
         runs = max(1, -(-self.size // max(batch_bytes, 1)), -(-count // MAX_BATCH_RECORDS))
         length = max(1, -(-count // runs))
@@ -509,7 +514,7 @@ def _bytes_of(column: Sequence[bytes | None]) -> int:
         return sum(map(len, filter(None, column)))
 
 
-def _as_long(column: Iterable[Any], count: int, name: str) -> list[Any]:
+def _column_of_length(column: Iterable[Any], count: int, name: str) -> list[Any]:
     """Return a column as a list, which must have one entry for each value."""
     found = list(islice(column, count + 1))
     if len(found) != count:

@@ -92,7 +92,7 @@ class TopicState:
         """Return whether one of the partitions is in this log."""
         return any(first <= log_id < first + count for first, count in self.extents)
 
-    def missing(self, partitions: int) -> int:
+    def partitions_to_add(self, partitions: int) -> int:
         """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
         has = len(self.log_ids)
         if partitions <= has:

@@ -15,7 +15,7 @@ from fastavro import parse_schema
 from fastavro.read import LOGICAL_READERS
 
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, MAX_NAME_CHARACTERS, Allowance, OutOfRange
+from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, MAX_NAME_CHARACTERS, OutOfRange, ValueBudget
 
 MAX_VARINT_BYTES: Final = 10
 
@@ -106,7 +106,7 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
 
     def read(content: bytes) -> Any:
         data = _Input(content)
-        data.count = Allowance(len(content)).spend
+        data.count = ValueBudget(len(content)).spend
         value = read_root(data)
         if rest := data.read():
             raise DeserializationError(f"it has {len(rest)} more bytes than its schema describes")

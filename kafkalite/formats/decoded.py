@@ -24,7 +24,7 @@ CHARACTERS_PER_VALUE: Final = 64
 """Names come from the schema, so the data can repeat them at no cost. This many count as one value."""
 
 
-class Allowance:
+class ValueBudget:
     """The values that data of some size may still decode to."""
 
     __slots__ = ("_left", "_limit")

@@ -114,7 +114,7 @@ class LocalBackend:
     def copy_permissions(self, source: Backend) -> None:
         if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
             place = self._engine.place
-            permissions.correct(place.path, source.identity.current_location().access())
+            permissions.apply_access(place.path, source.identity.current_location().access())
             place.correct_access(place.access())
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
@@ -242,9 +242,9 @@ class LocalAdmin:
         self._engine.flush(timeout)
 
     def stats(self) -> "Stats":
-        from kafkalite.storage.stats import gather
+        from kafkalite.storage.stats import collect_stats
 
-        return gather(self._engine)
+        return collect_stats(self._engine)
 
     def brokers(self) -> list[BrokerInfo]:
         return []

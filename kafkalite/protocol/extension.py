@@ -1,6 +1,7 @@
 """What kafkalite's own APIs have in common. Their keys start at 10000, far above Apache Kafka's.
 
-Kafka's error codes are coarser than kafkalite's errors, so a `Failure` also carries the error's class and attributes.
+Kafka's error codes are coarser than kafkalite's errors, so a `ErrorDetails` also carries the error's class and
+attributes.
 """
 
 from typing import Final
@@ -12,7 +13,7 @@ FIRST_KEY: Final = 10_000
 _CLASSES: Final = {kind.__name__: kind for kind in ERRORS}
 
 
-class Failure(Struct):
+class ErrorDetails(Struct):
     """An error, with the offsets of an `OffsetConflictError`."""
 
     error_code: Int16
@@ -22,7 +23,7 @@ class Failure(Struct):
     actual: Int64 = -1
 
 
-def error_of(failure: Failure) -> KafkaliteError:
+def error_of(failure: ErrorDetails) -> KafkaliteError:
     """Return the error that a failure describes. A class that this version lacks becomes `KafkaliteError`."""
     kind = _CLASSES.get(failure.error_class, KafkaliteError)
     if kind is OffsetConflictError:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor
 
-from kafkalite.formats.protobuf.descriptors import Loaded
+from kafkalite.formats.protobuf.descriptors import LoadedSchema
 from kafkalite.formats.protobuf.values import is_map
 
 ENCODINGS: Final = (
@@ -28,7 +28,7 @@ _TYPES: Final[Mapping[int, tuple[str, str]]] = {
 _NOT_PACKED: Final = ("string", "bytes", "message", "group")
 
 
-def difference(reader: Loaded, writer: Loaded, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: LoadedSchema, writer: LoadedSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
     """Explain why the reader's schema cannot read the writer's data, or return None if it can."""
     if reader.file.package != writer.file.package:
         return f"the reader's package is {reader.file.package!r}, the writer's is {writer.file.package!r}"

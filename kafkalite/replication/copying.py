@@ -20,7 +20,7 @@ from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, resolve
-from kafkalite.storage.journal.superblock import State
+from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk, permissions
 from kafkalite.system.locks import CleanerLock
 
@@ -39,7 +39,7 @@ def send(engine: Engine, connected: socket.socket) -> None:
     ):
         now = engine.positions()
         sealed = superblock_of(engine)._replace(
-            state=State.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
+            state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
         )
         _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
         for header, end, _ in parts_of(engine.journal, now):
@@ -74,7 +74,7 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
     try:
         _unpack(connected, new)
         if path.is_dir():  # otherwise it stays private
-            permissions.correct(new, disk.access_of(path))
+            permissions.apply_access(new, disk.access_of(path))
             resolve(new).correct_access(resolve(path).access())
         opening.adopt(resolve(new), epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises

@@ -59,8 +59,8 @@ from kafkalite.server.server import Server
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.opening import new_copy
-from kafkalite.storage.recovery import End
+from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk, health
 from kafkalite.system.clock import Deadline, sleep
 
@@ -83,7 +83,7 @@ REPORT_SECONDS: Final = 5.0
 class _Published(NamedTuple):
     """The published end of a store that is to be replaced, and the era of the segment there."""
 
-    end: End
+    end: JournalEnd
     era: int
 
 
@@ -220,7 +220,7 @@ class Host:
                 return True
             finally:
                 now = engine_of(store).positions()
-                self._published = _Published(End(now.tail, now.chain), now.era)
+                self._published = _Published(JournalEnd(now.tail, now.chain), now.era)
 
     # Waiting
 
@@ -369,7 +369,7 @@ class Host:
             raise ConfigError(
                 f"--peers lacks {', '.join(missing)}, which the record in etcd lists: use the same --peers on all hosts"
             )
-        if engine.replica[0]:
+        if engine.replica.id:
             return
         if not is_first:
             raise ConfigError(
@@ -388,7 +388,7 @@ class Host:
                 f"the first start, with `kafkalite user add {self.path} NAME`, or allow unrestricted access with "
                 "--insecure"
             )
-        engine.set_replica(new_copy(), 0)
+        engine.set_replica(new_replica_id(), 0)
 
     # Without a store
 

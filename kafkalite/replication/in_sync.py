@@ -15,7 +15,7 @@ from collections.abc import Collection, Hashable, Sequence
 from typing import NamedTuple
 
 from kafkalite.replication.record import MIN_IN_SYNC
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 
 
 class Progress(NamedTuple):
@@ -29,7 +29,7 @@ class Progress(NamedTuple):
 class InSync:
     """What one leader knows in one epoch. Not thread-safe."""
 
-    def __init__(self, me: str, in_sync: Sequence[str], end: End, published: End) -> None:
+    def __init__(self, me: str, in_sync: Sequence[str], end: JournalEnd, published: JournalEnd) -> None:
         self.me = me
         self.in_sync = in_sync
         """As in etcd's record."""
@@ -53,7 +53,7 @@ class InSync:
     def _is_confirmed(self, position: int, since_round: int = 0) -> bool:
         return len(self.in_sync) >= MIN_IN_SYNC and not self.missing(position, since_round)
 
-    def publish(self, end: End) -> bool:
+    def publish(self, end: JournalEnd) -> bool:
         """Publish up to `end`, which is on the leader's disk, if all required replicas have it; return whether so."""
         is_confirmed = self._is_confirmed(end.position)
         if is_confirmed:

@@ -53,7 +53,7 @@ from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import segment
-from kafkalite.storage.recovery import End, whole_path
+from kafkalite.storage.recovery import JournalEnd, whole_path
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
@@ -81,7 +81,8 @@ class Leader:
     """The `Leadership` of the engine, for one epoch. `end` is where the journal ends, with this epoch's segment."""
 
     def __init__(
-        self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: End, published: End,
+        self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: JournalEnd,
+        published: JournalEnd,
         poll: Callable[[], object], scrubber: Scrubber, watchdog: Watchdog,
     ) -> None:  # fmt: skip
         self.engine = engine
@@ -156,7 +157,7 @@ class Leader:
         try:
             start = rules.end.position
             with self.changed:
-                rules.end = End(end, chain)
+                rules.end = JournalEnd(end, chain)
                 self.changed.notify_all()
             self.engine.journal.flush(start, end)
             with self.changed:
@@ -430,7 +431,7 @@ class _Peer:
     def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:
         """Reply to TAIL; return whether the replica can follow from here on."""
         leader = self._leader
-        epoch, copy, boundaries = leader.record.epoch, tail["copy"], [End(*one) for one in tail["boundaries"]]
+        epoch, copy, boundaries = leader.record.epoch, tail["copy"], [JournalEnd(*one) for one in tail["boundaries"]]
         if tail.get("got_damage"):
             leader.scrubber.suspect()
         with leader.changed:
@@ -479,13 +480,13 @@ class _Peer:
             copying.send(leader.engine, connection.socket)
             self._retention.extend()
 
-    def _has(self, boundary: End, end: End) -> bool:
+    def _has(self, boundary: JournalEnd, end: JournalEnd) -> bool:
         try:
             return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
         except CorruptRecordError:  # the segment was removed
             return False
 
-    def _can_continue(self, boundary: End, published: End) -> bool:
+    def _can_continue(self, boundary: JournalEnd, published: JournalEnd) -> bool:
         """Return whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still
         verify.
         """
@@ -498,7 +499,7 @@ class _Peer:
             if following.predecessor > max(boundary.position, header.start)
         )
 
-    def _lacks(self, boundary: End, era: int, end: End) -> bool:
+    def _lacks(self, boundary: JournalEnd, era: int, end: JournalEnd) -> bool:
         """Return whether this journal never had a boundary that it does not have now. `era` is that of the boundary's
         segment.
 
@@ -510,7 +511,7 @@ class _Peer:
         if number < headers[0].number:
             return era > headers[0].era
         for header, following in pairwise(headers):
-            last = End(following.predecessor, following.predecessor_chain)
+            last = JournalEnd(following.predecessor, following.predecessor_chain)
             if header.number == number and engine.journal.mark(header, *last):
                 return era != header.era or boundary.position > last.position
         sum(verify(engine, number))

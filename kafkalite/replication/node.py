@@ -82,8 +82,8 @@ from kafkalite.replication.watchdog import Watchdog
 from kafkalite.server.cluster_metadata import ForwardedRequest
 from kafkalite.server.monitoring import Counters
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.opening import new_copy
-from kafkalite.storage.replica.follower import Follower
+from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.system import clock, health
 
@@ -156,7 +156,7 @@ class Node:
         self._refusal = ""
         """Why the last leader was refused, if its versions were incompatible."""
         self.backup_problem: Callable[[], str] = str
-        self._follower = Follower(engine, self._record_progress)
+        self._follower = FollowerJournal(engine, self._record_progress)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
         self.watchdog = Watchdog(engine)
@@ -172,19 +172,19 @@ class Node:
     @property
     def copy(self) -> str:
         """This replica's id. A host that lost its disk returns as a new replica."""
-        return f"{self.name}:{self.engine.replica[0]:x}"
+        return f"{self.name}:{self.engine.replica.id:x}"
 
     @property
     def epoch(self) -> int:
         """The highest epoch that this replica participated in. It rejects lower ones."""
-        return self.engine.replica[1]
+        return self.engine.replica.epoch
 
     def _record_progress(self) -> None:
         self.watchdog.record_progress()
 
     def _promise(self, epoch: int) -> None:
         if epoch > self.epoch:
-            self.engine.set_replica(self.engine.replica[0], epoch)
+            self.engine.set_replica(self.engine.replica.id, epoch)
 
     def close(self) -> None:
         """Stop the node. The next leader takes over immediately. No thread uses the etcd client afterward."""
@@ -312,7 +312,7 @@ class Node:
                     self._end("this replica does not match the leader's, and is being replaced", needs_copy=True)
                     return
                 if message.kind == NEW:
-                    self.engine.set_replica(new_copy(), self.epoch)
+                    self.engine.set_replica(new_replica_id(), self.epoch)
                     return
                 if message.kind == START:
                     self._follower.cut(message.position)
@@ -455,7 +455,7 @@ class Node:
                 log().error(
                     "%s lacks %#x, which was published: it continues as a new replica", self.copy, floor.value[0]
                 )
-                self.engine.set_replica(new_copy(), self.epoch)
+                self.engine.set_replica(new_replica_id(), self.epoch)
                 return
             wanted = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
             won = self._replace(found, wanted)
@@ -528,7 +528,7 @@ class Node:
             self.changed.set()  # first, so that clients leave even if a commit hangs
         self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # let a commit in progress finish first
         # If this fails, it is tried again: the old follower lacks this epoch's commits.
-        self._follower = Follower(self.engine, self._record_progress)
+        self._follower = FollowerJournal(self.engine, self._record_progress)
         self.leader = None
         self._heard = leader.record.epoch, clock.monotonic()
 

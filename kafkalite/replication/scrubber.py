@@ -11,7 +11,7 @@ from typing import Final
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
 from kafkalite.log import log
-from kafkalite.storage.copy.backup import Part, parts_of
+from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
@@ -93,7 +93,7 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
         Journal(engine.current_location().segments(store_id), store_id)
     ) as journal:  # no file is cached
 
-        def parts(number: int | None) -> list[Part]:
+        def parts(number: int | None) -> list[SegmentToCopy]:
             return [one for one in parts_of(journal, engine.positions()) if number in (None, one.header.number)]
 
         def without_cleaner() -> CleanerLock:
@@ -113,7 +113,7 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
                         sum(_verify_segment(journal, again))
 
 
-def _verify_segment(journal: Journal, part: Part) -> Iterator[int]:
+def _verify_segment(journal: Journal, part: SegmentToCopy) -> Iterator[int]:
     """Follow the chain of a segment's frames. It uses no memory map, where a read error would kill the process."""
     header = part.header
     at, chain, data, start = segment.HEADER_SIZE, header.checksum, b"", 0

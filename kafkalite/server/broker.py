@@ -25,7 +25,7 @@ from kafkalite.server.security.throttle import Throttle
 from kafkalite.storage import group_config
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import APPENDS, READS, Threads
-from kafkalite.system.loop.waiting import Watch
+from kafkalite.system.loop.waiting import LogWatcher
 
 READ_TURNS: Final = 3
 """Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""
@@ -50,7 +50,7 @@ class Broker:
         self.api_versions = api_versions
         self.engine = engine_of(store)
         self.threads = Threads()
-        self.watch = Watch(self.engine.wakeup.sleeper, asyncio.get_running_loop())
+        self.watch = LogWatcher(self.engine.wakeup.sleeper, asyncio.get_running_loop())
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
-from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.common.acls import CLUSTER, OPERATIONS_BY_RESOURCE
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.codec.fields import NO_UUID
@@ -133,7 +133,7 @@ class Call(NamedTuple):
 
     def authorized_operations(self, kind: ResourceType, name: str = CLUSTER, epoch: int | None = None) -> int:
         """Return the client's authorized operations on a resource, as Kafka's bit field."""
-        return sum(1 << OPERATIONS[one] for one in POSSIBLE[kind] if self.allows(kind, name, one, epoch))
+        return sum(1 << OPERATIONS[one] for one in OPERATIONS_BY_RESOURCE[kind] if self.allows(kind, name, one, epoch))
 
     async def run(self, work: Callable[..., T], *arguments: object) -> T:
         """Call a function in the request's thread pool. It completes even if the client disconnects."""

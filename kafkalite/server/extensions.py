@@ -1,4 +1,4 @@
-"""Helpers for the handlers of kafkalite's own APIs: errors as a `Failure`, and topics by name and id."""
+"""Helpers for the handlers of kafkalite's own APIs: errors as a `ErrorDetails`, and topics by name and id."""
 
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -14,7 +14,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation
-from kafkalite.protocol.extension import Failure
+from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.security.permissions import REFUSALS
@@ -25,7 +25,9 @@ MAX_MESSAGE_LENGTH: Final = 2000
 """Characters of an error message, which may quote a key."""
 
 
-async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None, *, proves: bool = True) -> R | Failure:
+async def on_leader(
+    call: Call, work: Callable[[], R], pool: str | None = None, *, proves: bool = True
+) -> R | ErrorDetails:
     """Run `work` in a thread if this broker is the leader, and return its result or its error.
 
     It sees all commits that were acknowledged before, unless `proves` is false: storing a commit is a proof too.
@@ -43,14 +45,14 @@ async def on_leader(call: Call, work: Callable[[], R], pool: str | None = None, 
         return failure_of(error, call)
 
 
-def failure_of(error: KafkaliteError, call: Call) -> Failure:
+def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
     """Describe an error to a client, without the store's path."""
     kind = type(error)
     if isinstance(error, RefusalError):
         kind = StorePermissionError if error.kafka_code in REFUSALS.values() else ConfigError
     message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]
     expected, actual = (error.expected, error.actual) if isinstance(error, OffsetConflictError) else (-1, -1)
-    return Failure(
+    return ErrorDetails(
         error_code=code_of(error), error_class=kind.__name__, expected=expected, actual=actual,
         error_message=message.encode(errors="replace").decode(),
     )  # fmt: skip

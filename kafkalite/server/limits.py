@@ -17,7 +17,7 @@ from kafkalite.config import MIB
 from kafkalite.formats.codec.fields import Array, Struct, fields_of
 from kafkalite.storage.journal.journal import MAX_MAPS
 from kafkalite.system import disk
-from kafkalite.system.loop.threads import CHORES, COMMITS, READS, SCANS
+from kafkalite.system.loop.threads import COMMITS, MAINTENANCE, READS, SCANS
 
 MAX_REQUEST_ITEMS: Final = 1 << 17
 """Items of a request that lists topics and partitions."""
@@ -34,7 +34,7 @@ MAX_JOIN_BYTES: Final = 2 * MIB
 LARGE_ITEMS: Final = 1000
 LARGE_BYTES: Final = 2 * MIB
 """A request with more items or bytes than this runs in the pool for large requests."""
-FOR_LARGE: Final = {READS: SCANS, COMMITS: CHORES}
+FOR_LARGE: Final = {READS: SCANS, COMMITS: MAINTENANCE}
 
 
 class Limits(NamedTuple):

@@ -11,7 +11,7 @@ from typing import Any, Final
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.tables import chunk as chunks
-from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
+from kafkalite.formats.tables.chunk import Chunk, ChunkFollower, from_batches
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.topics import SourceTopic
 
@@ -37,7 +37,7 @@ class TopicStream:
         self.may_have_missed_tombstone = False
         self._tombstone_seconds: float = topic.raw.settings["delete_retention_ms"] / 1000
         self._caught_up_at: float | None = None
-        self._follower: Follower | None = None
+        self._follower: ChunkFollower | None = None
         self._held: defaultdict[int, deque[Any]] = defaultdict(deque)
         """The records that `poll_merged` has read ahead, by partition: each a partition and a row of `Columns`."""
         self._held_bytes = 0
@@ -73,7 +73,7 @@ class TopicStream:
         if self._follower is not None and self._raw.partition_count > len(self.positions):
             self.seek(self.positions)
         try:
-            self._follower = self._follower or Follower(self._raw, self.positions)
+            self._follower = self._follower or ChunkFollower(self._raw, self.positions)
             return self._follower.poll()
         except OffsetOutOfRangeError:
             self.seek(self.positions)  # raises, unless the removed offsets had no records

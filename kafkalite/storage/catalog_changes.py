@@ -52,7 +52,7 @@ def alter_topic(
         snapshot.write(also)
         if partitions is None:
             return _changed(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
-        added = topic.missing(partitions)
+        added = topic.partitions_to_add(partitions)
         if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
             raise InvalidPartitionsError(
                 f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to "
@@ -63,7 +63,7 @@ def alter_topic(
     engine.decide(decide)
     engine.current(topic)
     if partitions is not None:
-        engine.wakeup.poke(topic.log_ids[:1])  # readers of the whole topic wait for this log
+        engine.wakeup.notify(topic.log_ids[:1])  # readers of the whole topic wait for this log
 
 
 def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> None:
@@ -81,7 +81,7 @@ def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> Non
     if topic.is_unchosen:
         engine.decide(decide)
         engine.current(topic)
-        engine.wakeup.poke(topic.log_ids[:1])  # as above
+        engine.wakeup.notify(topic.log_ids[:1])  # as above
 
 
 def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
@@ -99,7 +99,7 @@ def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
 
     log_ids = engine.topic(name).log_ids
     engine.decide(decide)
-    engine.wakeup.poke(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
+    engine.wakeup.notify(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
 
 
 def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
@@ -108,7 +108,7 @@ def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
     def decide(snapshot: Snapshot) -> list[Append]:
         return _appends((("store",), (index.fact(snapshot.lmdb_transaction, "store") or {}) | dict(settings)))
 
-    if engine.replica[0] and settings.get("durability", "commit") != "commit":
+    if engine.replica.id and settings.get("durability", "commit") != "commit":
         raise UnsupportedError(
             f"{engine.place.path} is replicated, which needs durability='commit': the other replicas rely on this "
             "one's data being on disk"

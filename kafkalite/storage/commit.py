@@ -48,7 +48,7 @@ from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
-from kafkalite.storage.index.producers import known_batch, next_state
+from kafkalite.storage.index.producers import duplicate_offset, next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import BYTE_MASK
@@ -83,12 +83,12 @@ class Copy(NamedTuple):
 
 
 _Rows = list[tuple[bytes, bytes | None]]
-"""A row to put into the index: key and value, or None to delete the key."""
+"""Rows to put into the index: key and value, or None to delete the key."""
 
 Decide = Callable[[WritableSnapshot], Sequence[Append]]
 
 
-class OwnWrite(Operation):
+class InternalWrite(Operation):
     """An operation on records that the store has already accepted. It must fit even if a limit was lowered since."""
 
     __slots__ = ()
@@ -96,7 +96,7 @@ class OwnWrite(Operation):
     is_limited = False
 
 
-class Relocation(OwnWrite):
+class Relocation(InternalWrite):
     """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
     replace.
     """
@@ -185,7 +185,7 @@ class Committer:
         self.wants_segment = False
         self.flush_end = 0
         """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
-        self._stopped_reader: index.Reader | None = None
+        self._stopped_reader: index.ReadTransaction | None = None
         self.leadership: Leadership | None = None
         """In a replicated store: decides who appends, and waits for the other hosts."""
 
@@ -286,17 +286,17 @@ class Committer:
                     raise
                 self._index.enlarge_or_raise(full)
                 self._index.write(self._put_again, group)
-            self._settle(operations, count)
+            self._mark_done(operations, count)
             knows_all = group.buffers and group.catalog == self._settings_epoch
             self._next = number + 1 if knows_all else NEVER
             group.resume()
         except BaseException as error:
-            self._next = NEVER  # before any call, at which an interrupt could skip `_forget`
+            self._next = NEVER  # before any call, at which an interrupt could skip `_clear_cache`
             is_appended = self._is_appended(group)
             is_confirmed = self._is_confirmed(group)
             if is_appended:
-                self._settle(operations, count)
-            self._forget()
+                self._mark_done(operations, count)
+            self._clear_cache()
             if self.leadership is not None and is_confirmed and not is_appended:
                 error = self.leadership.fail(error)
             if isinstance(error, lmdb.Error) and not is_appended:
@@ -315,7 +315,7 @@ class Committer:
         """Return whether the replicas have confirmed the group's frames."""
         return self.leadership is not None and group.tail < group.position == group.published
 
-    def _settle(self, operations: Sequence[Operation], count: int) -> None:
+    def _mark_done(self, operations: Sequence[Operation], count: int) -> None:
         """Mark these operations as done: their transaction is committed."""
         for operation in operations if count == len(operations) else operations[:count]:
             operation.is_done = True
@@ -327,7 +327,7 @@ class Committer:
         """Fail these operations permanently: other replicas may publish them, so they must never be appended again."""
         for operation in operations[:count]:
             operation.error, operation.end = error, 0
-        self._settle(operations, count)
+        self._mark_done(operations, count)
 
     def _is_appended(self, group: _Group) -> bool:
         """After an interrupt, still under WRITE: whether the group's transaction was committed."""
@@ -335,7 +335,7 @@ class Committer:
             return False
         return self._index.positions().tail == group.position
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         self._next = NEVER
         self._group.begin(NOWHERE)
         self._ends.clear()
@@ -369,13 +369,13 @@ class Committer:
             add = self._add
             try:
                 if operation.decide is not None:
-                    snapshot = WritableSnapshot(transaction, self._index.seen(transaction), group.changes)
+                    snapshot = WritableSnapshot(transaction, self._index.visible_positions(transaction), group.changes)
                     operation.appends = operation.decide(snapshot)
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
-                    size += frame.MAX_OVERHEAD + len(append[1][3])
+                    size += frame.MAX_OVERHEAD + len(append.batch.payload)
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
@@ -446,7 +446,7 @@ class Committer:
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
             offset, latest = ends.get(log_id) or index.log_end(transaction, log_id)
             if producer_id >= 0:
-                repeated = self._follow_producer(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
+                repeated = self._check_sequence(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
                 if repeated is not None:
                     offsets.append(repeated)
                     continue
@@ -504,7 +504,7 @@ class Committer:
             group.position += frame.padded_size(size)
         operation.end = group.position
 
-    def _follow_producer(
+    def _check_sequence(
         self, transaction: lmdb.Transaction, log_id: int, batch: SealedBatch, offset: int, rows: _Rows, may_start: bool
     ) -> int | None:
         """Check a batch's sequence: return the offset of a duplicate batch, or remember a new one."""
@@ -515,7 +515,7 @@ class Committer:
                 f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch is missing: "
                 "send that batch again first"
             )
-        repeated = known_batch(state, batch) if batch.base_sequence >= 0 else None  # a marker has no sequence
+        repeated = duplicate_offset(state, batch) if batch.base_sequence >= 0 else None  # a marker has no sequence
         if repeated is None and (state := next_state(state, batch, offset)) is not None:
             self._producers[producer] = state
             rows.append((_pack_producer_key(index.PRODUCER, *producer), state.encode()))

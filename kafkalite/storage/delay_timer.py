@@ -14,9 +14,9 @@ from functools import partial
 from typing import Final
 
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import OwnWrite
+from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, clock, lifecycle
@@ -45,7 +45,7 @@ class DelayTimer:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = Guard(f"delivering the scheduled records of {engine.place.path}")
+        self._guard = FailureGuard(f"delivering the scheduled records of {engine.place.path}")
         self._catalog = -1
         """The version of the catalog at which the topics of all queues existed."""
         self._reset()
@@ -105,7 +105,7 @@ class DelayTimer:
         if due:
             # The latest come first, so that a backlog in some topics does not hold up the others.
             chosen = due[: -MAX_QUEUES_PER_STEP - 1 : -1]
-            operations = [OwnWrite(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
+            operations = [InternalWrite(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:
                 if operation.error is not None:

@@ -119,7 +119,7 @@ def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], repl
         first_ms = next_due(snapshot, queue_of(topic))
         if first_ms is None or min(due_ms) < first_ms:
             engine.wakeup.page.schedule_changes[0] += 1
-            engine.wakeup.poke([log_id])  # a reader that wakes up notices the change, and sets its timer
+            engine.wakeup.notify([log_id])  # a reader that wakes up notices the change, and sets its timer
     return result
 
 

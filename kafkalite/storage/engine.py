@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple
 
 import lmdb
 
@@ -35,7 +35,7 @@ from kafkalite.errors import (
     StoreSettingsError,
     UnknownTopicError,
 )
-from kafkalite.log import Guard, log
+from kafkalite.log import FailureGuard, log
 from kafkalite.storage import catalog, opening
 from kafkalite.storage.commit import Committer, Decide, NeedsSegment
 from kafkalite.storage.flush import Flusher
@@ -45,7 +45,7 @@ from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.replica.leadership import Follows
+from kafkalite.storage.replica.leadership import NotLeader
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
@@ -63,6 +63,13 @@ RETRY_SECONDS: Final = 1.0
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
+
+
+class ReplicaIdentity(NamedTuple):
+    """A replica's id, and the highest leader epoch that it knows."""
+
+    id: int
+    epoch: int
 
 
 class Hooks:
@@ -101,13 +108,13 @@ class Engine:
         self._flush_is_due = False
         self._flushed_end = 0
         self._publish_is_due = False
-        self._flush_guard = Guard(f"flushing {self.place.path}")
+        self._flush_guard = FailureGuard(f"flushing {self.place.path}")
         self._prepare_is_due = False
-        self._owes_flush = False
+        self._needs_flush = False
         self._needs_reopening = False
         self._armed = opened.page.armed
         self._schedule_changes = opened.page.schedule_changes
-        self._seen_changes = self._schedule_changes[0]
+        self._known_schedule_changes = self._schedule_changes[0]
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
         lifecycle.register_lock(self._taking_checkpoint)
@@ -167,7 +174,7 @@ class Engine:
                 except (NeedsSegment, StoreFailedError) as error:
                     self._submit_again(operations, error, Deadline(timeout))
             if committer.publishes_at_once or not waits:
-                self._owes_flush = True
+                self._needs_flush = True
                 if not self._flush_is_due and committer.settings["durability"] != "none":
                     self._flush_later()
                 if committer.flush_end > self._flushed_end:
@@ -184,12 +191,12 @@ class Engine:
             self.prepare_later()
         armed = self._armed
         try:
-            if self._schedule_changes[0] != self._seen_changes:
+            if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
             for operation in operations:
                 for append in operation.appends:
-                    if armed[append[0] & ARMED_MASK]:  # a reader waits, perhaps for this log
-                        self.wakeup.poke([append.log_id for one in operations for append in one.appends])
+                    if armed[append.log_id & ARMED_MASK]:  # a reader waits, perhaps for this log
+                        self.wakeup.notify([append.log_id for one in operations for append in one.appends])
                         return
         except ValueError:  # closed meanwhile: no reader of this process waits anymore
             pass
@@ -197,7 +204,7 @@ class Engine:
     def _on_schedule_change(self) -> None:
         changes = self._schedule_changes[0]
         self.hooks.on_delayed_change()
-        self._seen_changes = changes
+        self._known_schedule_changes = changes
 
     def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
         """Flush for a topic's `flush_messages` or `flush_ms`. Appends to other topics do not wait for that."""
@@ -247,11 +254,11 @@ class Engine:
             self._flush(Deadline(timeout))
 
     def _flush(self, deadline: Deadline) -> None:
-        self._owes_flush = False
+        self._needs_flush = False
         try:
             self.flusher.wait(self.index.positions().tail, deadline)
         except BaseException:
-            self._owes_flush = True
+            self._needs_flush = True
             raise
 
     def flush_leftovers(self) -> None:
@@ -297,7 +304,7 @@ class Engine:
         self._flush_is_due = False
         with self._flush_guard, contextlib.suppress(ClosedError):
             self.flush()
-        if self._owes_flush and self.is_open and not self._flush_is_due:
+        if self._needs_flush and self.is_open and not self._flush_is_due:
             self._flush_later()
 
     def _task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
@@ -314,9 +321,9 @@ class Engine:
     # Replication
 
     @property
-    def replica(self) -> tuple[int, int]:
-        """Return this replica's id and the highest epoch that it knows; zeros if the store is not replicated."""
-        return self._opened.superblock.copy, self._opened.superblock.epoch
+    def replica(self) -> ReplicaIdentity:
+        """This replica's id and epoch; zeros if the store is not replicated."""
+        return ReplicaIdentity(self._opened.superblock.copy, self._opened.superblock.epoch)
 
     def set_replica(self, copy: int, epoch: int) -> None:
         """Change `replica`, durably. From then on only the leader appends."""
@@ -333,11 +340,11 @@ class Engine:
     @property
     def is_following(self) -> bool:
         """Whether this process may not append, since another one leads the replicated store."""
-        return not self.is_read_only and isinstance(self.committer.leadership, Follows)
+        return not self.is_read_only and isinstance(self.committer.leadership, NotLeader)
 
     def follow(self) -> None:
         """Refuse appends from now on: another process leads the replicated store, or none does."""
-        self.committer.leadership = Follows(self.place.path, self._opened.run)
+        self.committer.leadership = NotLeader(self.place.path, self._opened.run)
 
     def reserve(self, size: int) -> None:
         """Prepare the next segment with at least this size, for a leader. Raises `StoreFullError`."""
@@ -422,11 +429,11 @@ class Engine:
         wanted = segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE
         if positions.spare_size >= max(wanted, 1):
             return
-        settings = self.settings() if self.replica[0] else self.committer.settings  # a follower makes no commits
+        settings = self.settings() if self.replica.id else self.committer.settings  # a follower makes no commits
         before = 0 if smallest else positions.segment_size
         size = segment.next_size(before, needed + FRAME_HEADER_SIZE, settings["segment_bytes"])
         number = segment.number_of(positions.tail) + 1
-        if self.replica[0]:
+        if self.replica.id:
             self._check_room(number, size)
         if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
@@ -472,7 +479,7 @@ class Engine:
                         opening.close_unused(opened)
                         raise
                     self._topics.clear()
-                    self._seen_changes = -1  # a child has not inherited its parent's timer
+                    self._known_schedule_changes = -1  # a child has not inherited its parent's timer
                     self.hooks.on_reopen()
 
     def _refuse_moved(self) -> None:
@@ -518,9 +525,9 @@ class Engine:
             self.check_open()
         opened = self.index
         with opened.reading, opened.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
-            if self._schedule_changes[0] != self._seen_changes:
+            if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
-            positions = opened.seen(transaction)
+            positions = opened.visible_positions(transaction)
             if positions.published < positions.tail:
                 self._publish_later(positions.tail)
             return function(Snapshot(transaction, positions), *args)
@@ -560,7 +567,7 @@ class Engine:
     def topic(self, name: str) -> TopicState:
         """Return a topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
-            positions = self.index.seen(transaction)
+            positions = self.index.visible_positions(transaction)
             known = self._topics.get(name)
             if known is not None and known.epoch == positions.catalog:
                 return known
@@ -603,9 +610,9 @@ class Engine:
             if self.users == 1 and self.is_open:
                 self.hooks.before_close()
         finally:
-            self._leave()
+            self._release_handle()
 
-    def _leave(self) -> None:
+    def _release_handle(self) -> None:
         with _registry():
             self.users -= 1
             if self.users > 0 or not self.is_open:
@@ -620,22 +627,22 @@ class Engine:
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
             is_free_within(self._taking_checkpoint, None)
-            if self._owes_flush:
+            if self._needs_flush:
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:
             self.wakeup.close()
             self.member_files.close()
-            opening.close_store(self._opened, self._flush_at_last, self._quiet)
+            opening.close_store(self._opened, self._final_flush, self._pause_writers)
 
-    def _flush_at_last(self) -> None:
+    def _final_flush(self) -> None:
         deadline = Deadline(DEFAULT_TIMEOUT)
         self.locks.write.holding(deadline.timeout(), bool)  # let another thread's commit finish first
         self._flush(deadline)
         with contextlib.suppress(StoreFullError):  # then it is not sealed: the next opener reads the page
-            self.flusher.settle(deadline)
+            self.flusher.copy_position_to_index(deadline)
 
     @contextlib.contextmanager
-    def _quiet(self) -> Iterator[None]:
+    def _pause_writers(self) -> Iterator[None]:
         """Provide a block in which no thread of this process appends, flushes or prepares a segment."""
         with self.locks.flush.threads, self.locks.spare.threads, self.locks.write.threads:
             yield
@@ -681,7 +688,7 @@ def open_engine(
     place = locate(target)
     wanted = dict(settings) | ({"durability": durability} if durability is not None else {})
     with _registry():
-        engine = _known(place)
+        engine = _find_open_engine(place)
         if engine is None:
             opened = opening.open_store(place, create=create, read_only=read_only, settings=wanted)
             try:
@@ -700,7 +707,7 @@ def open_engine(
     return engine
 
 
-def _known(place: Place) -> Engine | None:
+def _find_open_engine(place: Place) -> Engine | None:
     try:
         identity = disk.path_identity(place.file)
     except PermissionError:  # opening the store says which permission is missing

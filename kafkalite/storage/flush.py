@@ -8,8 +8,8 @@ durability `commit` they move together. A thread that wants its append published
     without FLUSH   it sleeps until that flush should have ended, at most 10 ms, and reads the page again
 
 So a durable commit is one transaction. The index has `durable` and `published` as of the last append; readers add what
-the page says (`Index.seen`). The page survives when all processes are killed. The last process that closes the store
-copies the flushed position into the index. After a power cut neither is trusted.
+the page says (`Index.visible_positions`). The page survives when all processes are killed. The last process that closes
+the store copies the flushed position into the index. After a power cut neither is trusted.
 
 A failed flush is never simply repeated: the kernel may have dropped the pages and reported it once. The index records
 the failure, and appends are refused. The next thread that flushes after a failure, or after a process died in a flush,
@@ -77,7 +77,7 @@ class Flusher:
                 if not left:
                     raise OutcomeUnknownError(
                         "the commit was appended, but not flushed within the timeout: a power cut may lose it; "
-                        f"{self._locks.flush.busy()}"
+                        f"{self._locks.flush.busy_message()}"
                     )
                 clock.sleep(min(max(pause, MIN_PAUSE), MAX_PAUSE, left))
             except StoreFullError as error:
@@ -149,7 +149,7 @@ class Flusher:
         disk.step("published")
         self._last_ns += (took_ns - self._last_ns) // 5
 
-    def settle(self, deadline: Deadline) -> None:
+    def copy_position_to_index(self, deadline: Deadline) -> None:
         """Copy the flushed position into the index: the page is about to be deleted, and no append will follow."""
         with self._index.reading, self._index.snapshot() as transaction:
             has_all = index.read_positions(transaction).flushes == self._page.flush_count[0]

@@ -7,7 +7,7 @@
       3  __share_group_state    Kafka's, by group               state
       4  __delayed_records      by due time (`delayed`)         state
 
-A null value removes the row. `schemas.internal_records` knows what the records of logs 1 to 3 mean; here a key is
+A null value removes the row. `codec.internal_records` knows what the records of logs 1 to 3 mean; here a key is
 bytes.
 """
 
@@ -19,7 +19,7 @@ import lmdb
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.index import index
 from kafkalite.system import clock
 
@@ -27,8 +27,6 @@ OFFSETS_LOG: Final = 1
 TRANSACTION_LOG: Final = 2
 SHARE_LOG: Final = 3
 DELAYED_LOG: Final = 4
-IS_INTERNAL: Final = FIRST_USER_LOG
-"""Logs with smaller ids are internal."""
 
 KeyedRecord = tuple[bytes, bytes | None]
 """Key and value of a record of logs 1 to 4."""

@@ -48,11 +48,11 @@ from kafkalite.storage.journal import frame, replacement, segment, superblock, u
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.journal.superblock import State, Superblock
-from kafkalite.storage.recovery import End, Recovered
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.recovery import JournalEnd, Recovered
 from kafkalite.system import clock, disk, member_file, permissions
 from kafkalite.system.locks import RECOVER, Locks, shared_lock
-from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, left_behind
+from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
 
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
@@ -160,7 +160,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
     access = place.access()
     if found is not None:
         place.correct_access(access)
-    if not locks.open.try_alone():
+    if not locks.open.try_exclusive():
         return _join(place, fd, locks, found)
     try:
         if found is None:
@@ -173,7 +173,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
                 with contextlib.suppress(StorePermissionError):
                     disk.unlink(derived)
         is_known = is_trusted(place, fd, found)
-        page = _new_page(place, is_same_boot=is_known and found.state is not State.SEALED)
+        page = _new_page(place, is_same_boot=is_known and found.state is not SuperblockState.SEALED)
         locks.attach(page)
         opened = _reopen(place, fd, found if is_known else _rebuild(place, fd, found))
         environment = Index(place.index)
@@ -218,7 +218,7 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
         identity = disk.path_identity(place.index)
         if identity is None or identity[1] != found.index_inode:
             raise _replaced(place.index)
-        if found.state is State.FAILED:
+        if found.state is SuperblockState.FAILED:
             raise StoreFailedError(
                 f"{place.path} failed: close it in all processes, then open it again, which rebuilds it"
             )
@@ -272,22 +272,22 @@ def _inode(path: Path) -> int:
 
 def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
     """Return a page in an empty `run/`. With `is_same_boot`, keep what killed processes left there."""
-    left = left_behind(place.run) if is_same_boot else b""
+    left = read_leftover_page(place.run) if is_same_boot else b""
     disk.remove_files(place.run, keep=member_file.DIRECTORY if is_same_boot else "")
     disk.make_directory(place.run, 0o700)
     disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
-    permissions.correct(place.run, place.access())
+    permissions.apply_access(place.run, place.access())
     page = SharedPage(place.run, left or EMPTY)
     if is_same_boot and not left:
         page.set_flush_due(LONG_AGO)  # the last flush may have failed without a report
     return page
 
 
-def _here(place: Place, fd: int, found: Superblock, **changes: Any) -> Superblock:
+def _next_superblock(place: Place, fd: int, found: Superblock, **changes: Any) -> Superblock:
     """Return the superblock that this process writes next: open, with this boot and place, and the next generation."""
     device, inode = disk.identity(fd)
     fields: dict[str, Any] = {
-        "state": State.OPEN,
+        "state": SuperblockState.OPEN,
         "generation": found.generation + 1,
         "boot_id": disk.boot_id(),
         "mount": disk.mount_number(fd),
@@ -302,11 +302,11 @@ def _here(place: Place, fd: int, found: Superblock, **changes: Any) -> Superbloc
         "index_digest": 0,
     }
     if found.copy and found.journal_inode != inode:  # a restored or copied file is another copy
-        fields["copy"] = new_copy()
+        fields["copy"] = new_replica_id()
     return found._replace(**fields | changes)
 
 
-def new_copy() -> int:
+def new_replica_id() -> int:
     """Return a new replica id."""
     return int.from_bytes(disk.random_bytes(8)) | 1
 
@@ -324,8 +324,10 @@ def adopt(place: Place, epoch: int) -> None:
     try:
         found = superblock.read(fd, str(place.path))
         assert found is not None, "a backup has a superblock"
-        here = _here(place, fd, found, state=State.SEALED, tail=found.tail, tail_chain=found.tail_chain)
-        superblock.write(fd, here._replace(copy=new_copy(), epoch=epoch, index_digest=found.index_digest))
+        here = _next_superblock(
+            place, fd, found, state=SuperblockState.SEALED, tail=found.tail, tail_chain=found.tail_chain
+        )
+        superblock.write(fd, here._replace(copy=new_replica_id(), epoch=epoch, index_digest=found.index_digest))
     finally:
         disk.close(fd)
 
@@ -356,8 +358,8 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
         journal.close()
     disk.flush_directory(place.directory)
     disk.flush_directory(place.directory.parent)
-    empty = Superblock(State.SEALED, 0, store_id, NO_BOOT_ID, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0)
-    return _here(place, fd, empty, state=State.SEALED, tail=end.position, tail_chain=end.chain)
+    empty = Superblock(SuperblockState.SEALED, 0, store_id, NO_BOOT_ID, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0)
+    return _next_superblock(place, fd, empty, state=SuperblockState.SEALED, tail=end.position, tail_chain=end.chain)
 
 
 def _check_is_empty(place: Place, fd: int) -> None:
@@ -393,17 +395,17 @@ def _check_is_ours(place: Place, fd: int) -> None:
         )
 
 
-def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any]) -> End:
+def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any]) -> JournalEnd:
     """Write the new store's settings as the first record of log 0."""
     if not settings:
-        return End(header.start, header.checksum)
+        return JournalEnd(header.start, header.checksum)
     batch = catalog.batch_of([(("store",), dict(settings))])
     head, chain = frame.encode_batch(
         batch, catalog.CATALOG_LOG, 0, 0, frame.COMMIT, header.start, header.checksum, header.start
     )
     size = frame.padded_size(batch.size)
     journal.write(header.start, [head, batch.payload, bytes(size - len(head) - len(batch.payload))], size)
-    return End(header.start + size, chain)
+    return JournalEnd(header.start + size, chain)
 
 
 def _remove_index(place: Place) -> None:
@@ -419,9 +421,9 @@ def _remove_index(place: Place) -> None:
 
 def _reopen(place: Place, fd: int, found: Superblock) -> Superblock:
     """Mark a store as open, alone and with a trusted index. Returns the superblock written."""
-    opened = _here(place, fd, found)
+    opened = _next_superblock(place, fd, found)
     superblock.write(fd, opened)
-    if found.state is State.SEALED:  # else the old seal would count if this slot were damaged
+    if found.state is SuperblockState.SEALED:  # else the old seal would count if this slot were damaged
         opened = opened._replace(generation=opened.generation + 1)
         superblock.write(fd, opened)
     return opened
@@ -430,20 +432,20 @@ def _reopen(place: Place, fd: int, found: Superblock) -> Superblock:
 def is_trusted(place: Place, fd: int, found: Superblock) -> bool:
     device, inode = disk.identity(fd)
     identity = disk.path_identity(place.index)
-    if identity is None or found.index_schema != index.SCHEMA or found.state is State.FAILED:
+    if identity is None or found.index_schema != index.SCHEMA or found.state is SuperblockState.FAILED:
         return False
     if disk.path_size(place.index) < found.index_size:
         return False
     if (found.device, found.journal_inode, found.index_inode) != (device, inode, identity[1]):
         return False
-    if found.state is not State.SEALED and not _is_cache_kept(fd, found):
+    if found.state is not SuperblockState.SEALED and not _is_cache_kept(fd, found):
         return False
     if found.index_digest not in (0, _digest(place.index)):
         return False
     end = _end_in_index(place)
     if end is None:
         return False
-    if found.state is State.SEALED:
+    if found.state is SuperblockState.SEALED:
         return end == (found.tail, found.tail_chain)
     return bool(found.copy) or not _is_journal_ahead(place, found, *end)  # a replica's index may lag its journal
 
@@ -501,7 +503,7 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
 
 def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
     """Rebuild the index: after a power cut from the checkpoint, otherwise from the whole journal."""
-    was_cut = _was_cut(place, fd, found)
+    was_cut = _was_power_lost(place, fd, found)
     _remove_index(place)
     try:
         recovered = _resume_from_checkpoint(place, found) if was_cut else None
@@ -513,17 +515,17 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
         raise
     finally:
         disk.unlink(place.new_index.with_name(place.new_index.name + "-lock"))
-    permissions.correct(place.new_index, place.access())
+    permissions.apply_access(place.new_index, place.access())
     disk.rename(place.new_index, place.index)
     disk.flush_directory(place.directory)
     return found._replace(era=recovered.positions.era, era_segment=recovered.era_segment)
 
 
-def _was_cut(place: Place, fd: int, found: Superblock) -> bool:
+def _was_power_lost(place: Place, fd: int, found: Superblock) -> bool:
     """Return whether the index is untrusted only because the machine stopped. A deleted index needs a scan of the whole
     journal.
     """
-    return found.state is State.OPEN and not _is_cache_kept(fd, found) and disk.path_size(place.index) > 0
+    return found.state is SuperblockState.OPEN and not _is_cache_kept(fd, found) and disk.path_size(place.index) > 0
 
 
 def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None:
@@ -539,10 +541,12 @@ def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None
 
 def _derive(place: Place, found: Superblock) -> Recovered:
     journal = Journal(place.segments(found.store_id), found.store_id)
-    sealed_at = End(found.tail, found.tail_chain) if found.state is State.SEALED else None
+    sealed_at = JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
     try:
         if found.copy:
-            return recovery.rebuild_copy(journal, place.new_index, era_segment=found.era_segment, sealed_at=sealed_at)
+            return recovery.rebuild_replica(
+                journal, place.new_index, era_segment=found.era_segment, sealed_at=sealed_at
+            )
         return recovery.rebuild(
             journal, place.new_index, era=found.era, era_segment=found.era_segment, sealed_at=sealed_at
         )
@@ -555,8 +559,8 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     if not unwritable.is_readable(place):
         raise PermissionError(f"cannot read {place.path}")
     found = superblock.read(fd, str(place.path))
-    if found is None or found.state is not State.SEALED or not is_trusted(place, fd, found):
-        raise unwritable.LocksNeededError(unwritable.obstacle(fd, found))
+    if found is None or found.state is not SuperblockState.SEALED or not is_trusted(place, fd, found):
+        raise unwritable.LocksNeededError(unwritable.why_locks_are_needed(fd, found))
     environment = Index(place.index, read_only=True)
     environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, found))
     journal = _open_journal(place, fd, found)
@@ -572,10 +576,12 @@ def close_unused(opened: Opened) -> None:
     disk.close(opened.fd)
 
 
-def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], AbstractContextManager[object]]) -> None:
+def close_store(
+    opened: Opened, flush: Callable[[], None], pause_writers: Callable[[], AbstractContextManager[object]]
+) -> None:
     """Close everything. The last process also flushes and seals the store, unless that flush fails.
 
-    `quiet` returns a block in which no thread of this process appends, flushes or prepares a segment.
+    `pause_writers` returns a block in which no thread of this process appends, flushes or prepares a segment.
     """
     locks = opened.locks
     is_sealed = False
@@ -584,14 +590,14 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
             opened.environment.close()
             return
         locks.recover.take(OPEN_TIMEOUT)  # held until the descriptor is closed
-        is_last = locks.open.try_alone()
+        is_last = locks.open.try_exclusive()
         try:
             if is_last:
                 flush()
         finally:
-            with quiet():
+            with pause_writers():
                 try:
-                    here = _place_now(opened) if is_last else None
+                    here = _current_location(opened) if is_last else None
                     is_sealed = here is not None and _seal(here, opened)
                 finally:
                     locks.close()
@@ -605,7 +611,9 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
                     disk.unlink(here.index_lock)
     except BaseException:
         if not opened.is_read_only:
-            with quiet():  # Ctrl-C may have come while this waited for a lock: other threads still use the descriptor
+            with (
+                pause_writers()
+            ):  # Ctrl-C may have come while this waited for a lock: other threads still use the descriptor
                 locks.close()
                 opened.environment.close()
         raise
@@ -615,7 +623,7 @@ def close_store(opened: Opened, flush: Callable[[], None], quiet: Callable[[], A
         disk.close(opened.fd)
 
 
-def _place_now(opened: Opened) -> Place | None:
+def _current_location(opened: Opened) -> Place | None:
     """Return the current location of an open store; None if it was deleted or cannot be found."""
     try:
         return resolve(opened.journal.segments.root.current_path())
@@ -633,14 +641,14 @@ def _seal(place: Place, opened: Opened) -> bool:
         positions = index.read_positions(transaction)
     now = superblock.read(opened.fd, str(place.path))
     assert now is not None, "an open store has a superblock"
-    if positions.durable < positions.tail or now.state is not State.OPEN:
+    if positions.durable < positions.tail or now.state is not SuperblockState.OPEN:
         return False  # its last flush failed, and was reported; or the index could not be updated
     opened.environment.sync()
     has_index = _inode(place.index) == now.index_inode
     superblock.write(
         opened.fd,
         now._replace(
-            state=State.SEALED,
+            state=SuperblockState.SEALED,
             generation=now.generation + 1,
             tail=positions.tail,
             tail_chain=positions.chain,
@@ -656,4 +664,4 @@ def mark_failed(place: Place, fd: int) -> None:
     """Durably record that a failed flush cannot be repaired: the next process to open the store alone rebuilds it."""
     now = superblock.read(fd, str(place.path))
     assert now is not None, "an open store has a superblock"
-    superblock.write(fd, now._replace(state=State.FAILED, generation=now.generation + 1))
+    superblock.write(fd, now._replace(state=SuperblockState.FAILED, generation=now.generation + 1))

@@ -1,7 +1,7 @@
 """Recovery: read the journal from end to end, and derive the index from it.
 
-`Scan` finds the valid frames; `Derivation` turns them into the index's rows. Both serve the rebuild after a machine
-crash, and `check`, which compares the result with the index in use.
+`JournalScan` finds the valid frames; `Derivation` turns them into the index's rows. Both serve the rebuild after a
+machine crash, and `check`, which compares the result with the index in use.
 
 The rules:
 
@@ -47,7 +47,7 @@ from kafkalite.storage.commit import segment_row
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.storage.index.producers import next_state, state_with_copy
-from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
@@ -61,7 +61,7 @@ CATALOG_TABLES: Final = (index.TOPICS, index.CATALOG, index.LOGS)
 """The tables that records of log 0 set."""
 
 
-class End(NamedTuple):
+class JournalEnd(NamedTuple):
     """Where a journal, or a segment of it, ends: a position, and the chain of the frame before."""
 
     position: int
@@ -77,10 +77,12 @@ class SegmentPath(NamedTuple):
     unreachable: Sequence[Extent]
 
 
-class Scan:
+class JournalScan:
     """One pass over a journal. Iterate `frames()`; afterward `end`, `durable` and `entered` have the results."""
 
-    def __init__(self, journal: Journal, path: SegmentPath, end: End | None, start: End | None = None) -> None:
+    def __init__(
+        self, journal: Journal, path: SegmentPath, end: JournalEnd | None, start: JournalEnd | None = None
+    ) -> None:
         self._journal = journal
         self._path = path.headers
         self._unreachable = path.unreachable
@@ -88,25 +90,25 @@ class Scan:
         self.entered: list[tuple[Header, int]] = []
         self.removed: list[Header] = []
         """Segments of the path whose frames were removed."""
-        self.end = End(self._path[0].start, self._path[0].checksum)
+        self.end = JournalEnd(self._path[0].start, self._path[0].checksum)
         self.durable = end.position if end else 0
-        self.awaited = start
+        self.pending_start = start
         """Where the checkpoint was taken, until the scan reaches it. Earlier frames are skipped."""
 
     def frames(self) -> Iterator[Frame]:
         """Yield the frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
         for number, header in enumerate(self._path):
             following = self._path[number + 1] if number + 1 < len(self._path) else None
-            bound = End(following.predecessor, following.predecessor_chain) if following else self._must_end
+            bound = JournalEnd(following.predecessor, following.predecessor_chain) if following else self._must_end
             if following and bound and self._journal.mark(header, *bound):
                 self.end = bound
                 self.removed.append(header)
                 continue
-            if self.awaited and bound and header.number < segment.number_of(self.awaited.position):
+            if self.pending_start and bound and header.number < segment.number_of(self.pending_start.position):
                 self.end = bound
                 self.entered.append((header, bound.position))
                 continue
-            self.end = End(header.start, header.checksum)
+            self.end = JournalEnd(header.start, header.checksum)
             yield from self._segment(bound)
             self.entered.append((header, self.end.position))
             if bound is not None and self.end != bound:
@@ -125,7 +127,7 @@ class Scan:
         if self._must_end is None:
             self._search(self._path[-1:])
 
-    def _segment(self, bound: End | None) -> Iterator[Frame]:
+    def _segment(self, bound: JournalEnd | None) -> Iterator[Frame]:
         group: list[Frame] = []
         self._check_start()
         for found in self._journal.frames(*self.end):
@@ -133,17 +135,17 @@ class Scan:
                 break
             group.append(found)
             if found.is_commit:
-                self.end = End(found.end, found.chain)
+                self.end = JournalEnd(found.end, found.chain)
                 self.durable = max(self.durable, found.durable)
-                if self.awaited is None:
+                if self.pending_start is None:
                     yield from (one for one in group if one.kind == frame.BATCH)
                 self._check_start()
                 group.clear()
 
     def _check_start(self) -> None:
-        if self.end == self.awaited:
+        if self.end == self.pending_start:
             self.durable = max(self.durable, self.end.position)
-            self.awaited = None
+            self.pending_start = None
 
     def _search(self, headers: Sequence[Header]) -> None:
         """Raise if a later frame says that the journal was durable beyond where its chain can be followed."""
@@ -159,7 +161,7 @@ class Scan:
                 )
 
 
-def find_path(journal: Journal, era_segment: int, sealed_at: End | None = None) -> SegmentPath:
+def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None = None) -> SegmentPath:
     """Find the segments that make up the journal.
 
     A segment newer than a sealed journal's tail comes from a roll that was never committed, even if it connects. Raises
@@ -201,7 +203,7 @@ def _check_has_no_gap(extents: Sequence[Extent]) -> None:
 def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> list[Header] | None:
     path = [headers[newest]]
     while path[-1].predecessor:
-        end = End(path[-1].predecessor, path[-1].predecessor_chain)
+        end = JournalEnd(path[-1].predecessor, path[-1].predecessor_chain)
         before = headers.get(segment.number_of(end.position))
         mark = segment.IN_USE if before is None else journal.mark(before, *end)
         if before is None or not (mark or _ends_at(journal, before, end)):
@@ -212,7 +214,7 @@ def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> lis
     return path[::-1]
 
 
-def _ends_at(journal: Journal, header: Header, end: End) -> bool:
+def _ends_at(journal: Journal, header: Header, end: JournalEnd) -> bool:
     """Return whether a frame of the segment ends at `end`: the last one before a roll, or before a recovery's cut."""
     if end == (header.start, header.checksum):
         return True
@@ -221,7 +223,7 @@ def _ends_at(journal: Journal, header: Header, end: End) -> bool:
     return False
 
 
-def _last_frames(journal: Journal, end: End) -> Iterator[Frame]:
+def _last_frames(journal: Journal, end: JournalEnd) -> Iterator[Frame]:
     """Yield candidates for the frame before `end`: the END frame just before it, then all frames of the segment."""
     at = end.position - frame.HEADER_SIZE
     data = journal.read(at, frame.HEADER_SIZE)
@@ -235,7 +237,7 @@ def whole_path(journal: Journal, tail: int) -> SegmentPath:
     """Return the path of a journal whose tail is known."""
     headers = [journal.header(segment.number_of(tail))]
     while headers[-1].predecessor:
-        end = End(headers[-1].predecessor, headers[-1].predecessor_chain)
+        end = JournalEnd(headers[-1].predecessor, headers[-1].predecessor_chain)
         headers.append(journal.header(segment.number_of(end.position)))
         if journal.mark(headers[-1], *end) == segment.FIRST:
             break
@@ -268,7 +270,7 @@ class Derivation:
         self.indexed: dict[int, int] = {}
         """For each log whose key index in the checkpoint still counts, the offset up to which its keys are indexed."""
         self.frame_count = 0
-        self.start: End | None = None
+        self.start: JournalEnd | None = None
         with target.reading, target.snapshot() as transaction:
             is_checkpoint = index.get(transaction, index.POSITIONS) is not None
             if is_checkpoint:
@@ -279,7 +281,7 @@ class Derivation:
     def _resume_from(self, transaction: lmdb.Transaction) -> None:
         """Load a checkpoint's rows."""
         positions = index.read_positions(transaction)
-        self.start = End(positions.tail, positions.chain)
+        self.start = JournalEnd(positions.tail, positions.chain)
         for table in (index.BATCHES, index.LOGS):
             log_id = index.next_log(transaction, table, 0)
             while log_id is not None:
@@ -366,7 +368,7 @@ class Derivation:
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
         """Correct the rows for what was removed; return the log start offsets."""
-        removed = Removed(transaction)
+        removed = StaleRows(transaction)
         for log_id, missing in self._missing.items():
             for first, end, position in missing:
                 if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
@@ -409,7 +411,7 @@ class Derivation:
         """Begin the next segment."""
         self._rows.update([segment_row(header)])
 
-    def positions(self, header: Header, end: End) -> Positions:
+    def positions(self, header: Header, end: JournalEnd) -> Positions:
         """Return the positions of a journal that ends at `end`, in the segment of `header`, all of it durable and
         visible.
         """
@@ -491,7 +493,7 @@ class Recovered(NamedTuple):
     era_segment: int
 
 
-def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, sealed_at: End | None) -> Recovered:
+def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, sealed_at: JournalEnd | None) -> Recovered:
     """Build the index at `target` from the journal, and begin the next era. No other process has the store open.
 
     `target` is absent, or a checkpoint: then only the journal after it is read.
@@ -502,16 +504,16 @@ def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, seale
     built = Index(target, create=True)
     try:
         derivation = Derivation(built)
-        scan = Scan(journal, path, sealed_at, derivation.start)
+        scan = JournalScan(journal, path, sealed_at, derivation.start)
         for found in scan.frames():
             derivation.add(found)
-        if scan.awaited:
-            raise CorruptRecordError(f"the journal has no commit that ends at {scan.awaited.position:#x}")
+        if scan.pending_start:
+            raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
         derivation.finish([entered for entered, _ in scan.entered])
         key_index.derive(built, journal, derivation.indexed)
         header = _begin_era(journal, scan, max(era, path.headers[-1].era) + 1)
         derivation.begin(header)
-        positions = derivation.positions(header, End(header.start, header.checksum))
+        positions = derivation.positions(header, JournalEnd(header.start, header.checksum))
         derivation.write(positions)
         built.sync()
     finally:
@@ -519,7 +521,7 @@ def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, seale
     return Recovered(positions, header.number)
 
 
-def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at: End | None) -> Recovered:
+def rebuild_replica(journal: Journal, target: Path, *, era_segment: int, sealed_at: JournalEnd | None) -> Recovered:
     """Like `rebuild`, for a replica. It starts no new era, because only leader elections assign epochs.
 
     The index ends where the frames say that the journal was published. `storage.replica.follower` continues from there.
@@ -530,19 +532,19 @@ def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at:
         derivation = Derivation(built)
         end = sealed_at
         if end is None:
-            scan = Scan(journal, path, None, derivation.start)
+            scan = JournalScan(journal, path, None, derivation.start)
             for _ in scan.frames():
                 pass
             durable = scan.durable or path.headers[0].start  # a store that was never written to has no frames
             chain = journal.chain_at(durable, *scan.end)
             assert chain is not None, "every witnessed position is the end of a commit"
-            end = End(durable, chain)
+            end = JournalEnd(durable, chain)
         headers = [header for header in path.headers if header.number <= segment.number_of(end.position)]
-        scan = Scan(journal, SegmentPath(headers, ()), end, derivation.start)
+        scan = JournalScan(journal, SegmentPath(headers, ()), end, derivation.start)
         for found in scan.frames():
             derivation.add(found)
-        if scan.awaited:
-            raise CorruptRecordError(f"the journal has no commit that ends at {scan.awaited.position:#x}")
+        if scan.pending_start:
+            raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
         derivation.finish([entered for entered, _ in scan.entered])
         key_index.derive(built, journal, derivation.indexed)
         positions = derivation.positions(headers[-1], end)
@@ -553,12 +555,12 @@ def rebuild_copy(journal: Journal, target: Path, *, era_segment: int, sealed_at:
     return Recovered(positions, era_segment)
 
 
-def derive_first(journal: Journal, target: Path, header: Header, end: End) -> None:
+def derive_first(journal: Journal, target: Path, header: Header, end: JournalEnd) -> None:
     """Build the index of a new store at `target` (absent). Its only segment ends at `end`."""
     built = Index(target, create=True)
     try:
         derivation = Derivation(built)
-        for found in Scan(journal, SegmentPath([header], ()), end).frames():
+        for found in JournalScan(journal, SegmentPath([header], ()), end).frames():
             derivation.add(found)
         derivation.finish([header])
         derivation.write(derivation.positions(header, end))
@@ -567,7 +569,7 @@ def derive_first(journal: Journal, target: Path, header: Header, end: End) -> No
         built.close()
 
 
-def _begin_era(journal: Journal, scan: Scan, era: int) -> Header:
+def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
     """Make the accepted frames durable, begin a new segment after them, then remove the segments that do not count."""
     for header, end in scan.entered:
         if end > scan.durable:

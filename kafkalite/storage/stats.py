@@ -41,10 +41,10 @@ _HEADER: Final = Struct(">q13xhi16xq6xi")
 """Base offset, attributes, last offset delta, producer id and record count of a batch's header."""
 
 
-def gather(engine: Engine) -> Stats:
+def collect_stats(engine: Engine) -> Stats:
     """Return the current statistics."""
     with engine.reading, engine.snapshot() as transaction:
-        positions = engine.index.seen(transaction)
+        positions = engine.index.visible_positions(transaction)
         rows = index.rows(transaction, index.SEGMENTS)
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
         topics = partition_counts(transaction)
@@ -57,7 +57,7 @@ def gather(engine: Engine) -> Stats:
         journal_bytes=sum(sizes.values()) + positions.spare_size,
         index_bytes=disk.used_bytes(engine.current_location().index),
         era=positions.era,
-        unpublished_bytes=_between(positions),
+        unpublished_bytes=_unpublished_bytes(positions),
         commits=positions.commits,
         batches=positions.batches,
         records=positions.records,
@@ -81,7 +81,7 @@ def _disk_space(path: Path) -> tuple[int | None, int | None]:
         return None, None
 
 
-def _between(positions: Positions) -> int:
+def _unpublished_bytes(positions: Positions) -> int:
     """Return the bytes from `published` to the tail; after a roll in between, from the segment's beginning."""
     if positions.published >> 32 == positions.tail >> 32:
         return positions.tail - positions.published
@@ -140,7 +140,7 @@ class PartitionWatch:
     def _read_topics(self, engine: Engine, names: Sequence[str]) -> None:
         """Update these topics and those of earlier polls, or all. Forget the logs of those that were deleted."""
         with engine.reading, engine.snapshot() as transaction:
-            epoch = engine.index.seen(transaction).catalog
+            epoch = engine.index.visible_positions(transaction).catalog
             if epoch == self._catalog and (self._has_all or (names and self._rows.keys() >= set(names))):
                 return
             has_all = self._has_all or not names
@@ -162,7 +162,7 @@ class PartitionWatch:
         left = list(reversed(log_ids))
         while left:
             with engine.reading, engine.snapshot() as transaction:
-                published = engine.index.seen(transaction).published
+                published = engine.index.visible_positions(transaction).published
                 deadline = Deadline(SNAPSHOT_SECONDS)
                 while left and not deadline.passed():
                     log_id = left[-1]

@@ -9,7 +9,7 @@ READ, WRITE, SEARCH = 4, 2, 1
 NAMES: Final = {READ: "read", WRITE: "write", SEARCH: "search"}
 
 
-class Access(NamedTuple):
+class FileAccess(NamedTuple):
     """The permission bits, owner and group of a file."""
 
     mode: int
@@ -22,7 +22,7 @@ class Access(NamedTuple):
         return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
 
 
-class Need(NamedTuple):
+class RequiredPermission(NamedTuple):
     """Permissions on a file or a directory: a sum of `READ`, `WRITE` and `SEARCH`."""
 
     path: Path

@@ -6,7 +6,7 @@ task. Delivery callbacks run in their producer's own thread, so that a slow one 
 
 `after` takes no lock, so a signal handler or a finalizer may call it while interrupting another call. Two concurrent
 callers may start two threads; the second runs nothing until the first has exited. Under gevent the thread is a
-`greenlets.Worker`.
+`greenlets.GreenletWorker`.
 
 The process in which uWSGI loads the application runs no task. It forks at any time, and without Python's hooks, so a
 child would wait forever for the GIL if another thread had it then.
@@ -40,7 +40,7 @@ class BackgroundThread:
         self._name = name
         self._submitted: SimpleQueue[_Task] = SimpleQueue()
         self._numbers = itertools.count()
-        self._thread: threading.Thread | greenlets.Worker | greenlets.NativeThread | None = None
+        self._thread: threading.Thread | greenlets.GreenletWorker | greenlets.NativeThread | None = None
         self._starting: threading.Thread | None = None
         self._running = threading.Lock()
         self._running_ident = 0
@@ -50,10 +50,10 @@ class BackgroundThread:
         self._submitted.put((clock.monotonic() + seconds, next(self._numbers), task))
         thread = self._thread
         if thread is not None and thread.is_alive():
-            if isinstance(thread, greenlets.Worker):
+            if isinstance(thread, greenlets.GreenletWorker):
                 thread.wake()
         elif greenlets.is_active():
-            self._thread = greenlets.Worker(self._run)
+            self._thread = greenlets.GreenletWorker(self._run)
         elif greenlets.is_patched():
             self._thread = greenlets.NativeThread(self._run)
         else:
@@ -62,7 +62,7 @@ class BackgroundThread:
     @property
     def is_native(self) -> bool:
         """Whether a thread of the operating system runs the tasks at present."""
-        return self._thread is not None and not isinstance(self._thread, greenlets.Worker)
+        return self._thread is not None and not isinstance(self._thread, greenlets.GreenletWorker)
 
     def _start(self, thread: object) -> None:
         if thread is self._starting and thread in threading.enumerate():  # launched, and `start` waits for it
@@ -84,7 +84,7 @@ class BackgroundThread:
         self.after(0, done.set)
         return done.wait(timeout)
 
-    def _run(self, worker: greenlets.Worker | None = None) -> None:
+    def _run(self, worker: greenlets.GreenletWorker | None = None) -> None:
         tasks: list[_Task] = []
         while worker is not None and self._running.locked():
             worker.wait(HANDOVER_SECONDS)
@@ -100,7 +100,7 @@ class BackgroundThread:
                 del task  # it may be the last reference to a producer
             self._running_ident = 0
 
-    def _wait_for_task(self, tasks: list[_Task], worker: greenlets.Worker | None) -> bool:
+    def _wait_for_task(self, tasks: list[_Task], worker: greenlets.GreenletWorker | None) -> bool:
         """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
         while True:
             remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
@@ -115,7 +115,7 @@ class BackgroundThread:
                 if self._submitted.empty():
                     return False
 
-    def _next(self, seconds: float, worker: greenlets.Worker | None) -> _Task:
+    def _next(self, seconds: float, worker: greenlets.GreenletWorker | None) -> _Task:
         """Return the next submitted task; raises `Empty` after `seconds`."""
         if worker is None:
             return self._submitted.get(timeout=seconds)

@@ -29,7 +29,7 @@ from kafkalite.errors import (
     StoreLocationError,
     StorePermissionError,
 )
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 from kafkalite.system.platform import native
 
 on_step: Callable[[str], None] | None = None
@@ -156,10 +156,10 @@ def release_files(error: BaseException) -> None:
 # Files
 
 
-def access_of(file: Path | str | int, directory: int | None = None) -> Access:
+def access_of(file: Path | str | int, directory: int | None = None) -> FileAccess:
     """Return the access of a file, by path or descriptor."""
     status = os.stat(file) if directory is None else native.stat_entry(directory, str(file))  # noqa: PTH116
-    return Access(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
+    return FileAccess(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
 
 grant = native.grant
@@ -172,7 +172,7 @@ def refuse_links(*paths: Path) -> None:
 
 
 def open_file(
-    path: Path, *, write: bool, create: bool | Access = False, directory: int | None = None, mode: int = 0o600,
+    path: Path, *, write: bool, create: bool | FileAccess = False, directory: int | None = None, mode: int = 0o600,
     is_known: bool = False,
 ) -> int:  # fmt: skip
     """Open a regular file, and return a descriptor that is closed on exec.
@@ -189,7 +189,7 @@ def open_file(
             read_step(f"open {path.name}")
             return _verified(native.open_file(path, flags, mode, directory), path, may_have_links)
         step(f"create {path.name}")
-        if isinstance(create, Access):
+        if isinstance(create, FileAccess):
             with contextlib.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)

@@ -39,17 +39,17 @@ def late_lock() -> Callable[[], threading.RLock]:
     return lambda: locks.setdefault(is_patched(), threading.RLock())
 
 
-_running: Final[set["Worker"]] = set()
+_running: Final[set["GreenletWorker"]] = set()
 """Also keeps a parent's workers alive in a child: collecting a greenlet would run its `finally` blocks."""
 
 
-class Worker:
+class GreenletWorker:
     """Runs a function in a greenlet that behaves like a thread: it can be woken from anywhere, and a fork ends it.
 
     Unlike a patched `threading.Thread`, it starts without a switch, so the caller may hold any lock or be a finalizer.
     """
 
-    def __init__(self, run: Callable[["Worker"], None]) -> None:
+    def __init__(self, run: Callable[["GreenletWorker"], None]) -> None:
         import gevent.event  # noqa: PLC0415  (optional)
         import greenlet  # noqa: PLC0415
 

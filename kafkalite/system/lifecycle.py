@@ -12,7 +12,7 @@ between the two calls show who is calling:
 A deferred `close()` wakes a call that waits for records (`resumable`). That call unwinds, the object is closed, and the
 call starts again: it raises `ClosedError` if it needs the object, and continues to wait otherwise.
 
-Exceptions from handlers need no code here: locks are taken and released only by C code (see `locks.Lock`).
+Exceptions from handlers need no code here: locks are taken and released only by C code (see `locks.ProcessLock`).
 
 **Fork.** The parent holds the registered locks during the fork. The child increments `forks`, and resets the registered
 objects. An object that must not be used in a child remembers `forks`, and compares it. uWSGI forks without

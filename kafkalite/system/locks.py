@@ -64,7 +64,7 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     return bool(list(itertools.takewhile(bool, map(_call, calls))))
 
 
-class Lock:
+class ProcessLock:
     """A lock that one thread of one process holds, for the duration of one call: see `holding`.
 
     Python runs a signal handler between any two instructions. So only C code takes and releases the lock: Ctrl-C cannot
@@ -163,11 +163,11 @@ class Lock:
         pause = MIN_SLEEP
         while not self._try_acquire():
             if deadline.passed():
-                raise StoreBusyError(self.busy())
+                raise StoreBusyError(self.busy_message())
             clock.sleep(min(pause, deadline.left()))
             pause = min(pause * 1.5, MAX_SLEEP)
 
-    def busy(self) -> str:
+    def busy_message(self) -> str:
         """Return an error message that names the holder."""
         pid = self.holder()
         holder = f"process {pid} ({disk.process_state(pid)})" if pid else "another process"
@@ -177,10 +177,12 @@ class Lock:
         )
 
 
-def shared_lock(fd: int, number: int) -> Lock:
+def shared_lock(fd: int, number: int) -> ProcessLock:
     """Return one of a store's locks for a process that may only read: it excludes exclusive holders only."""
     byte = FIRST_BYTE + number
-    return Lock(f"store's {NAMES[number]}", disk.lock_call(fd, byte, exclusive=False), disk.unlock_call(fd, byte))
+    return ProcessLock(
+        f"store's {NAMES[number]}", disk.lock_call(fd, byte, exclusive=False), disk.unlock_call(fd, byte)
+    )
 
 
 class OpenLock:
@@ -192,7 +194,7 @@ class OpenLock:
         self._unlock = disk.unlock_call(fd, FIRST_BYTE + OPEN)
         self._is_shared = False
 
-    def try_alone(self) -> bool:
+    def try_exclusive(self) -> bool:
         """Make the lock exclusive, if no other process shares it.
 
         Windows cannot convert a lock, so it is released first. RECOVER hides that from other processes.
@@ -232,7 +234,9 @@ class CleanerLock:
         self._file = disk.OpenFile(disk.open_file(self._path, write=not self._shared))
         byte = FIRST_BYTE + CLEANER
         self._release = disk.unlock_call(self._file.fd, byte)
-        Lock("store's cleaner", disk.lock_call(self._file.fd, byte, exclusive=not self._shared)).take(self._timeout)
+        ProcessLock("store's cleaner", disk.lock_call(self._file.fd, byte, exclusive=not self._shared)).take(
+            self._timeout
+        )
 
     def __exit__(self, *_: object) -> None:
         self._release()  # closing is not enough, because a child forked since then shares the descriptor
@@ -256,13 +260,13 @@ class Locks:
         for lock in (self.flush, self.spare, self.write):
             lifecycle.register_lock(lock.threads)
 
-    def _lock(self, number: int, page: SharedPage | None = None) -> Lock:
+    def _lock(self, number: int, page: SharedPage | None = None) -> ProcessLock:
         name = f"store's {NAMES[number]}"
         byte = FIRST_BYTE + number
         take, release = disk.lock_call(self._fd, byte), disk.unlock_call(self._fd, byte)
         if page is None:
-            return Lock(name, take, release)
-        return Lock(name, take, release, page.holder_setter(number), functools.partial(page.holder, number))
+            return ProcessLock(name, take, release)
+        return ProcessLock(name, take, release, page.holder_setter(number), functools.partial(page.holder, number))
 
     def is_cleaning(self) -> bool:
         """Return whether any process holds CLEANER, without acquiring it."""

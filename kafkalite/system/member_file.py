@@ -27,7 +27,7 @@ from typing import Final
 
 from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.system import clock, disk
-from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, Lock
+from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, ProcessLock
 
 DIRECTORY: Final = "members"
 HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, CELLS = range(7)
@@ -124,7 +124,7 @@ class MemberFiles:
         self._open_directory()
         try:
             if name not in self.own:
-                Lock("member's", disk.lock_call(self._fd, _byte(name))).take(LOCK_TIMEOUT)
+                ProcessLock("member's", disk.lock_call(self._fd, _byte(name))).take(LOCK_TIMEOUT)
             self.own[name] = file = self._create_file(name, session_timeout_ms)
         except BaseException:  # on a full disk, leave neither a partial file nor the lock
             self._open_directory()  # if the store is closed, its descriptor may have been reused

@@ -4,24 +4,24 @@ import stat
 from pathlib import Path
 
 from kafkalite.system import disk
-from kafkalite.system.access import NAMES, Access, Need
+from kafkalite.system.access import NAMES, FileAccess, RequiredPermission
 from kafkalite.system.platform import native
 
 user_name = native.user_name
 how_to_grant = native.how_to_grant
 
 
-def lacking(need: Need) -> Need:
+def missing_permissions(need: RequiredPermission) -> RequiredPermission:
     """Return those of the permissions that this user does not have."""
     return need._replace(mode=sum(bit for bit in NAMES if need.mode & bit and not disk.may_access(need.path, bit)))
 
 
-def correct(path: Path, access: Access) -> None:
+def apply_access(path: Path, access: FileAccess) -> None:
     """Apply this access to a file or a directory tree, as far as permitted. This follows no link."""
     native.grant_all(path, access)
 
 
-def is_foreign(path: Path, access: Access) -> bool:
+def is_foreign(path: Path, access: FileAccess) -> bool:
     """Return whether a file belongs to another user, and is either not writable or too widely accessible."""
     try:
         found = disk.access_of(path)
@@ -32,7 +32,7 @@ def is_foreign(path: Path, access: Access) -> bool:
     return not disk.may_write(path) or bool(found.mode & ~access.mode & 0o066)
 
 
-def of_directory_store(directory: Access, superblock: Access) -> Access:
+def of_directory_store(directory: FileAccess, superblock: FileAccess) -> FileAccess:
     """Return the access of a directory store.
 
     Users may change the permissions of the directory, of its files, or both. The superblock's permissions win, so that
@@ -46,4 +46,4 @@ def of_directory_store(directory: Access, superblock: Access) -> Access:
     for users in (0o070, 0o007):
         if not directory.mode & users & 0o111:
             mode &= ~users
-    return Access(mode & 0o666, superblock.uid or directory.uid, gid)
+    return FileAccess(mode & 0o666, superblock.uid or directory.uid, gid)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from kafkalite.errors import UnsupportedError
-from kafkalite.system.access import Access, Need
+from kafkalite.system.access import FileAccess, RequiredPermission
 
 if TYPE_CHECKING:
     import mmap
@@ -122,13 +122,13 @@ class Platform(Protocol):
 
     def is_read_only_mount(self, path: Path, /) -> bool: ...
 
-    def how_to_grant(self, needs: Sequence[Need], /) -> str:
+    def how_to_grant(self, needs: Sequence[RequiredPermission], /) -> str:
         """Return a sentence with the command that gives this user these permissions."""
 
-    def grant(self, fd: int, access: Access, /) -> None:
+    def grant(self, fd: int, access: FileAccess, /) -> None:
         """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
 
-    def grant_all(self, path: Path, access: Access, /) -> None:
+    def grant_all(self, path: Path, access: FileAccess, /) -> None:
         """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
 
     # Locks of one byte, which belong to the open file and end with the process
@@ -144,7 +144,7 @@ class Platform(Protocol):
 
     # Wake-ups
 
-    def listen(self, directory: int, name: str, access: Access, /) -> Receiver:
+    def listen(self, directory: int, name: str, access: FileAccess, /) -> Receiver:
         """Create an entry in a directory through which other processes can `notify`."""
 
     def notify(self, directory: int, name: str, /) -> None:

@@ -176,7 +176,7 @@ def epoch_slot(group_id: str) -> int:
     return hash64(group_id.encode()) % GROUPS
 
 
-def left_behind(directory: Path) -> bytes:
+def read_leftover_page(directory: Path) -> bytes:
     """Return the page left by killed processes, or empty bytes if there is no complete one."""
     try:
         fd = disk.open_file(directory / FILE_NAME, write=False)

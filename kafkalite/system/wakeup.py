@@ -35,7 +35,7 @@ class Wakeup:
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
 
-    def poke(self, log_ids: Iterable[int]) -> None:
+    def notify(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
 
         Without a free descriptor it wakes none: readers check for records themselves within `MAX_SLEEP`.
@@ -43,9 +43,9 @@ class Wakeup:
         sleepers = [log_id for log_id in log_ids if self.page.disarm(log_id)]
         if sleepers:
             with contextlib.suppress(OSError, ImportError, KafkaliteError):  # the commit has succeeded
-                self._poke_all()
+                self._notify_all()
 
-    def _poke_all(self) -> None:
+    def _notify_all(self) -> None:
         directory = self._directory
         if directory is None:
             return
@@ -69,7 +69,7 @@ class Wakeup:
                     return True
                 if deadline.passed():
                     return False
-                lifecycle.before_waiting(lambda: self.poke(logs))
+                lifecycle.before_waiting(lambda: self.notify(logs))
                 sleeper.sleep(deadline.left())
 
     def sleeper(self) -> "Sleeper":
@@ -135,6 +135,6 @@ class Sleeper:
         if self.receiver is not None:
             self.receiver.close()
         if self._directory is not None and self._owner == disk.process_id():
-            with contextlib.suppress(OSError, KafkaliteError):  # a poke removes it after this process has exited
+            with contextlib.suppress(OSError, KafkaliteError):  # `notify` removes it after this process has exited
                 disk.unlink(Path(self._name), self._directory.fd)
         self.receiver = self._directory = None

@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.server.server import serve
 from tests.kit.manual_clock import ManualClock, until
 
@@ -71,7 +71,7 @@ def test_the_deadlines_of_a_server(open_store: Open, caplog: pytest.LogCaptureFi
 
 
 def test_repeated_failures_do_not_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    guard = Guard("a task")
+    guard = FailureGuard("a task")
     for _ in range(1000):
         with guard:
             raise StoreBusyError("not now")

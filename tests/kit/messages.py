@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final, TypeVar
 
-from kafkalite.formats.codec.fields import Array, Blob, Chunks, Field, Fixed, Struct, Table, Text, fields_of
+from kafkalite.formats.codec.fields import Array, Blob, Chunks, FieldSpec, Fixed, Struct, Table, Text, fields_of
 
 VALUES_OF_EACH: Final = 2
 S = TypeVar("S", bound=Struct)
@@ -47,7 +47,7 @@ def some_fixed(rng: random.Random, code: str) -> Any:
     return rng.randrange(2 ** rng.randrange(8 * struct.calcsize(code))) - rng.randrange(2)
 
 
-def some_field(rng: random.Random, field: Field, version: int) -> Any:
+def some_field(rng: random.Random, field: FieldSpec, version: int) -> Any:
     if version in field.nullable and rng.random() < 0.3:
         return None
     if field.tag is not None and rng.random() < 0.3:

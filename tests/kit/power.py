@@ -39,7 +39,7 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
 from kafkalite.system import disk
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 
 SECTOR: Final = 512
 PAGE: Final = 4096
@@ -405,7 +405,7 @@ class Machine:
         with self._lock:
             return DEVICE, INDEX_INODE if _DERIVED.search(path.name) else self._inode(status)
 
-    def _open_file(self, path: Path, *, create: bool | Access = False, **options: Any) -> int:
+    def _open_file(self, path: Path, *, create: bool | FileAccess = False, **options: Any) -> int:
         with self._lock:
             name = self._name(path)
             is_new = create and name is not None and not path.exists()

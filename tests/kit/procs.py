@@ -32,7 +32,7 @@ from unittest import SkipTest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 from kafkalite.system.platform import native
 
 PATIENCE_S: Final = 60.0
@@ -243,7 +243,7 @@ def append(fd: int, data: bytes) -> int:
     """Append atomically. With O_APPEND, the C runtime of Windows seeks and then writes."""
     if native.NAME != "Windows":
         return os.write(fd, data)
-    lock = Lock("append", native.lock_call(fd, FIRST_BYTE), native.unlock_call(fd, FIRST_BYTE))
+    lock = ProcessLock("append", native.lock_call(fd, FIRST_BYTE), native.unlock_call(fd, FIRST_BYTE))
     return lock.holding(PATIENCE_S, os.write, fd, data)
 
 

@@ -24,8 +24,8 @@ from kafkalite.storage import opening, recovery
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import State
-from kafkalite.storage.recovery import End, Scan
+from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.recovery import JournalEnd, JournalScan
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 
@@ -139,12 +139,12 @@ def derive(path: Path, *, sealed: bool | None = None) -> Answer:
             return {}
     finally:
         disk.close(fd)
-    is_sealed = found.state is State.SEALED if sealed is None else sealed
-    end = End(found.tail, found.tail_chain) if is_sealed else None
+    is_sealed = found.state is SuperblockState.SEALED if sealed is None else sealed
+    end = JournalEnd(found.tail, found.tail_chain) if is_sealed else None
     journal = Journal(place.segments(found.store_id), found.store_id)
     answer: Answer = {log_id: [] for log_id in LOGS}
     try:
-        for frame in Scan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
+        for frame in JournalScan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
             if frame.log_id in answer:
                 answer[frame.log_id] += _rows(frame.batch)
     finally:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from kafkalite.formats.tables.chunk import Chunk, Follower, from_batches
+from kafkalite.formats.tables.chunk import Chunk, ChunkFollower, from_batches
 from kafkalite.formats.tables.declared import read_declaration
 from kafkalite.formats.tables.layout import Layout, sample
 from kafkalite.formats.tables.readers import StoreReader
@@ -21,7 +21,7 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     raw = store.topic(topic.name, create=False)
     _ = topic.partition_count  # raises if the name now belongs to another topic
     chunks: Iterable[Chunk]
-    chunks = Follower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
+    chunks = ChunkFollower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
     declaration = read_declaration(store, topic.name, topic.topic_id)
     layout = Layout(store, topic.name, (topic.key_serde, topic.value_serde), declaration)
     # A stream's schema cannot change, so the records that already exist are read twice.

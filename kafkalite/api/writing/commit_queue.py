@@ -32,7 +32,7 @@ from kafkalite.errors import (
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import Lock
+from kafkalite.system.locks import ProcessLock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 RETRY_SECONDS: Final = 0.1
@@ -66,7 +66,7 @@ class CommitQueue:
         self._awaits = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
         self._batches: deque[PendingBatch] = deque()
-        self._committing = Lock("producer's commit")
+        self._committing = ProcessLock("producer's commit")
         self._callbacks = Callbacks()
         lifecycle.register_lock(self.lock)
         lifecycle.register_lock(self._committing.threads)

@@ -11,7 +11,7 @@ from kafkalite.api.store import engine_of, remote_access_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
-from kafkalite.common.acls import CLUSTER, POSSIBLE
+from kafkalite.common.acls import CLUSTER, OPERATIONS_BY_RESOURCE
 from kafkalite.errors import UnsupportedError
 from kafkalite.storage.access.acls import is_restricted
 
@@ -200,10 +200,10 @@ def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) ->
     Others raise `UsageError`, unless the resource comes from --everything and they apply to another type.
     """
     wanted = [_operation(name) for name in names or ["all"]]
-    known = [one for one in wanted if one in ("ALL", *POSSIBLE[kind])]
-    somewhere = {"ALL", *chain.from_iterable(POSSIBLE.values())}
+    known = [one for one in wanted if one in ("ALL", *OPERATIONS_BY_RESOURCE[kind])]
+    somewhere = {"ALL", *chain.from_iterable(OPERATIONS_BY_RESOURCE.values())}
     if (is_chosen and known != wanted) or not somewhere.issuperset(wanted):
-        what, choices = (text.lower().replace("_", "-") for text in (kind, ", ".join(POSSIBLE[kind])))
+        what, choices = (text.lower().replace("_", "-") for text in (kind, ", ".join(OPERATIONS_BY_RESOURCE[kind])))
         unknown = ", ".join(name for name in names if _operation(name) not in known)
         raise click.UsageError(f"a {what} has no operation {unknown}: use {choices}")
     return known

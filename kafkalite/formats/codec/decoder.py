@@ -16,8 +16,8 @@ from struct import calcsize, unpack_from
 from typing import Final, NoReturn
 
 from kafkalite.formats.codec.encoder import MAX_STRING_SIZE
-from kafkalite.formats.codec.fields import Array, Blob, Chunks, Field, Fixed, Struct, Table, Text, Type, fields_of
-from kafkalite.formats.codec.source import Source
+from kafkalite.formats.codec.fields import Array, Blob, Chunks, FieldSpec, Fixed, Struct, Table, Text, Type, fields_of
+from kafkalite.formats.codec.source import SourceBuilder
 
 MAX_VARINT_SIZE: Final = 5
 MAX_ITEMS: Final = 1 << 21
@@ -37,7 +37,7 @@ def compile_decoder(struct: type[Struct], version: int, is_flexible: bool) -> De
     return source.function("decode(value, raw, at, limit)", f"decode {struct.__name__} {version}")
 
 
-class _Decoding(Source):
+class _Decoding(SourceBuilder):
     def __init__(self, version: int, is_flexible: bool) -> None:
         super().__init__(
             unpack_from=unpack_from, varint=varint, skip=_skip_tagged, new=object.__new__, bad=_refuse, many=_too_many
@@ -56,7 +56,7 @@ class _Decoding(Source):
             self.line(f"{targets}, = {self.constant(layout.unpack_from)}(raw, at); at += {layout.size}")
             self._fixed.clear()
 
-    def take_struct(self, fields: Sequence[Field], value: str) -> None:
+    def take_struct(self, fields: Sequence[FieldSpec], value: str) -> None:
         present = [field for field in fields if self.version in field.versions]
         for field in present:
             if field.tag is None:
@@ -163,7 +163,7 @@ class _Decoding(Source):
         self.line(f"{inner} = {target} = new({self.constant(struct)})")
         self.take_struct(fields_of(struct), inner)
 
-    def _take_tagged(self, fields: Sequence[Field], value: str) -> None:
+    def _take_tagged(self, fields: Sequence[FieldSpec], value: str) -> None:
         count = self.name()
         self._fixed.append(("B", count))
         self.unpack()

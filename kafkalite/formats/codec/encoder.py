@@ -16,7 +16,7 @@ from kafkalite.formats.codec.fields import (
     Array,
     Blob,
     Chunks,
-    Field,
+    FieldSpec,
     Fixed,
     Struct,
     Table,
@@ -24,7 +24,7 @@ from kafkalite.formats.codec.fields import (
     Type,
     fields_of,
 )
-from kafkalite.formats.codec.source import Source
+from kafkalite.formats.codec.source import SourceBuilder
 
 MAX_STRING_SIZE: Final = 0x7FFF
 """Bytes of UTF-8; Kafka refuses to read a longer one, in flexible versions too."""
@@ -41,7 +41,7 @@ def compile_encoder(struct: type[Struct], version: int, is_flexible: bool) -> En
     return source.function("encode(value, chunks)", f"encode {struct.__name__} {version}")
 
 
-class _Encoding(Source):
+class _Encoding(SourceBuilder):
     def __init__(self, version: int, is_flexible: bool) -> None:
         super().__init__(pack=pack, put_varint=put_varint, refuse=_refuse, UUID_SIZE=UUID_SIZE)
         self.version = version
@@ -58,7 +58,7 @@ class _Encoding(Source):
             self.line(f"{self._out} += {packed}")
             self._fixed.clear()
 
-    def put_struct(self, fields: Sequence[Field], value: str) -> None:
+    def put_struct(self, fields: Sequence[FieldSpec], value: str) -> None:
         present = [field for field in fields if self.version in field.versions]
         for field in present:
             if field.tag is None:
@@ -156,7 +156,7 @@ class _Encoding(Source):
         else:
             self.put_struct(fields_of(struct), inner)
 
-    def _put_tagged(self, fields: Sequence[Field], value: str) -> None:
+    def _put_tagged(self, fields: Sequence[FieldSpec], value: str) -> None:
         if not fields:
             self._fixed.append(("x", ""))  # their number, 0
             return
@@ -175,7 +175,7 @@ class _Encoding(Source):
         self.line(f"if {tagged}: {self.constant(_put_tagged)}({outer}, {tagged})")
         self.line(f"else: {outer}.append(0)")
 
-    def _differs(self, content: str, field: Field) -> str:
+    def _differs(self, content: str, field: FieldSpec) -> str:
         default = self.constant(field.default)
         if field.default == ():
             return f"{content} is None or len({content})"

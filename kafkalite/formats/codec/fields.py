@@ -18,7 +18,7 @@ from inspect import get_annotations
 from types import NoneType
 from typing import Annotated, Any, ClassVar, Final, NamedTuple, dataclass_transform, get_args, get_origin
 
-from kafkalite.formats.codec.source import Source
+from kafkalite.formats.codec.source import SourceBuilder
 
 NEWEST: Final = 0x7FFF
 ALL: Final = range(NEWEST + 1)
@@ -91,7 +91,7 @@ RecordChunks = Annotated[Sequence[bytes | memoryview], Chunks()]
 # Structs
 
 
-class Versions(NamedTuple):
+class VersionRange(NamedTuple):
     """The arguments of `field`."""
 
     versions: range
@@ -102,7 +102,7 @@ class Versions(NamedTuple):
 
 def field(versions: str = "0+", *, default: Any = MISSING, tag: int | None = None, nullable: str = "0+") -> Any:
     """Describe a field that is not the same in all versions; `nullable` are the versions where it may be null."""
-    return Versions(versions_of(versions), default, tag, versions_of(nullable))
+    return VersionRange(versions_of(versions), default, tag, versions_of(nullable))
 
 
 def versions_of(text: str) -> range:
@@ -111,7 +111,7 @@ def versions_of(text: str) -> range:
     return range(int(first), (NEWEST if text.endswith("+") else int(last if dash else first)) + 1)
 
 
-_versions: dict[type, dict[str, Versions]] = {}
+_versions: dict[type, dict[str, VersionRange]] = {}
 """For each subclass of `Struct`, what its fields declare with `field`."""
 
 
@@ -124,7 +124,7 @@ class Struct:
         # A class does not inherit the constructor that was compiled for its base.
         cls.__init__ = Struct.__init__  # type: ignore[method-assign]
         for name, value in list(vars(cls).items()):
-            if isinstance(value, Versions):
+            if isinstance(value, VersionRange):
                 declared[name] = value
                 delattr(cls, name)
                 if value.default is not MISSING:
@@ -132,7 +132,7 @@ class Struct:
 
     def __init__(self, **values: Any) -> None:
         """Compile the constructor of this class, which replaces this one, and call it."""
-        cls, source, parameters = type(self), Source(), []
+        cls, source, parameters = type(self), SourceBuilder(), []
         for name in _names(cls):
             default = getattr(cls, name, MISSING)
             parameters.append(name if default is MISSING else f"{name}={source.constant(default)}")
@@ -161,7 +161,7 @@ def _values(struct: Struct) -> dict[str, Any]:
     return {name: getattr(struct, name) for name in _names(type(struct))}
 
 
-class Field(NamedTuple):
+class FieldSpec(NamedTuple):
     """A field as the codec needs it."""
 
     name: str
@@ -172,10 +172,10 @@ class Field(NamedTuple):
     tag: int | None
 
 
-_FIELDS: Final[dict[type[Struct], tuple[Field, ...]]] = {}
+_FIELDS: Final[dict[type[Struct], tuple[FieldSpec, ...]]] = {}
 
 
-def fields_of(struct: type[Struct]) -> tuple[Field, ...]:
+def fields_of(struct: type[Struct]) -> tuple[FieldSpec, ...]:
     """Return the fields of a struct, in wire order."""
     fields = _FIELDS.get(struct)
     if fields is None:
@@ -186,15 +186,15 @@ def fields_of(struct: type[Struct]) -> tuple[Field, ...]:
     return fields
 
 
-def _field_of(struct: type[Struct], name: str, hint: Any) -> Field:
+def _field_of(struct: type[Struct], name: str, hint: Any) -> FieldSpec:
     default = getattr(struct, name, MISSING)
-    said = _versions[struct].get(name, Versions(ALL, default, None, ALL))
+    said = _versions[struct].get(name, VersionRange(ALL, default, None, ALL))
     is_everywhere = said.versions == ALL and said.tag is None
     assert is_everywhere or default is not MISSING, f"{struct.__name__}.{name} needs a default"
     if NoneType not in get_args(hint):
-        return Field(name, _type_of(hint), said.versions, range(0), default, said.tag)
+        return FieldSpec(name, _type_of(hint), said.versions, range(0), default, said.tag)
     hint = next(option for option in get_args(hint) if option is not NoneType)
-    return Field(name, _type_of(hint), said.versions, said.nullable, default, said.tag)
+    return FieldSpec(name, _type_of(hint), said.versions, said.nullable, default, said.tag)
 
 
 def _type_of(hint: Any) -> Type:

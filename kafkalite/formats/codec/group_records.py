@@ -9,7 +9,7 @@ KIP-932's. One group is several records, each with one concern, so that a change
     target assignment member    the partitions that a member should eventually own
     current member assignment   the partitions that it owns now, and at which epoch
 
-Topics in assignments are Kafka's topic ids of 16 bytes; `groups/group_log.py` translates them to log ids. Partition
+Topics in assignments are Kafka's topic ids of 16 bytes; `local.groups.group_log` translates them to log ids. Partition
 numbers keep their order, and so do topics: to get equal bytes for equal groups, sort them.
 """
 
@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kafkalite.formats.codec.fields import Bytes, Int8, Int32, Int64, String, Struct, Uuid, field
-from kafkalite.formats.codec.record import GroupKey, MemberKey, Record
+from kafkalite.formats.codec.record import GroupKey, InternalRecord, MemberKey
 
 Assignment = Mapping[Uuid, Sequence[Int32]]
 """Partition numbers by topic id."""
@@ -145,7 +145,7 @@ class ConsumerGroupCurrentMemberAssignment(MemberKey):
     partitions_pending_revocation: Assignment
 
 
-class RegularExpressionKey(Record):
+class RegularExpressionKey(InternalRecord):
     """The key of a pattern that a group subscribes to."""
 
     group_id: String
@@ -231,7 +231,7 @@ class ShareGroupStatePartitionMetadata(GroupKey):
     deleting_topics: Sequence[TopicName] = ()
 
 
-KINDS: Final[tuple[type[Record], ...]] = (
+KINDS: Final[tuple[type[InternalRecord], ...]] = (
     GroupMetadata,
     ConsumerGroupMetadata,
     ConsumerGroupPartitionMetadata,

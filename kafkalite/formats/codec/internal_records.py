@@ -46,7 +46,7 @@ from kafkalite.formats.codec.record import (
     SHARE_GROUP_STATE,
     TRANSACTION_STATE,
     GroupKey,
-    Record,
+    InternalRecord,
     ShareStateKey,
 )
 from kafkalite.model import INTERNAL_TOPICS
@@ -72,7 +72,7 @@ class Unknown(NamedTuple):
     value: bytes
 
 
-def decode(log_id: int, key: bytes, value: bytes) -> Record | Unknown:
+def decode(log_id: int, key: bytes, value: bytes) -> InternalRecord | Unknown:
     """Decode the key and (non-null) value of an internal log's record.
 
     Raises `CorruptRecordError` if the kind and version are known but the bytes are malformed.
@@ -93,7 +93,7 @@ def decode(log_id: int, key: bytes, value: bytes) -> Record | Unknown:
     return record
 
 
-def group_prefix(kind: type[Record], group_id: str) -> bytes:
+def group_prefix(kind: type[InternalRecord], group_id: str) -> bytes:
     """Return the key prefix that selects exactly the records of this kind and group."""
     return NUMBER.pack(kind.KIND) + b"".join(encode(GroupKey(group_id=group_id), 0, is_flexible=False))
 
@@ -135,7 +135,7 @@ def _number(raw: bytes) -> int:
     return number
 
 
-def _fill(record: Record, table: type[Struct], raw: bytes, version: int, *, is_flexible: bool) -> None:
+def _fill(record: InternalRecord, table: type[Struct], raw: bytes, version: int, *, is_flexible: bool) -> None:
     end = fill(record, table, raw, NUMBER.size, version, is_flexible=is_flexible)
     if end != len(raw):
         raise ValueError(f"{len(raw) - end} bytes are left over at byte {end}")
@@ -152,7 +152,7 @@ def _corrupt(log_id: int, key: bytes, value: bytes, error: ValueError) -> Corrup
 # Offsets
 
 
-class OffsetKey(Record):
+class OffsetKey(InternalRecord):
     """The key of a committed offset."""
 
     group_id: String
@@ -245,7 +245,7 @@ class OffsetCommits:
 # Transactions
 
 
-class TransactionKey(Record):
+class TransactionKey(InternalRecord):
     """The key of a transactional id."""
 
     transactional_id: String
@@ -341,7 +341,7 @@ class ShareUpdate(ShareStateKey):
 LEGACY_OFFSET_COMMIT: Final = 0
 """The kind of offset commits from before Kafka 0.9.0, whose keys and values read as those of version 0 do."""
 
-KINDS: Final[tuple[type[Record], ...]] = (
+KINDS: Final[tuple[type[InternalRecord], ...]] = (
     OffsetCommit,
     *group_records.KINDS,
     TransactionLog,
@@ -349,7 +349,7 @@ KINDS: Final[tuple[type[Record], ...]] = (
     ShareUpdate,
 )
 
-RECORDS: Final[Mapping[tuple[int, int], type[Record]]] = {
+RECORDS: Final[Mapping[tuple[int, int], type[InternalRecord]]] = {
     (CONSUMER_OFFSETS, LEGACY_OFFSET_COMMIT): OffsetCommit,
     **{(kind.LOG_ID, kind.KIND): kind for kind in KINDS},
 }

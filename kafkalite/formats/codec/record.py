@@ -20,7 +20,7 @@ NUMBER: Final = Layout(">h")
 """The kind before a key, the version before a value."""
 
 
-class Record(Struct):
+class InternalRecord(Struct):
     """One record of an internal log."""
 
     LOG_ID: ClassVar[int] = CONSUMER_OFFSETS
@@ -52,20 +52,20 @@ class Record(Struct):
         return NUMBER.pack(version) + b"".join(encode(self, version, is_flexible=version >= self.FLEXIBLE))
 
 
-class GroupKey(Record):
+class GroupKey(InternalRecord):
     """The key of a per-group record."""
 
     group_id: String
 
 
-class MemberKey(Record):
+class MemberKey(InternalRecord):
     """The key of a per-member record."""
 
     group_id: String
     member_id: String
 
 
-class ShareStateKey(Record):
+class ShareStateKey(InternalRecord):
     """The key of a share group's per-partition record."""
 
     group_id: String

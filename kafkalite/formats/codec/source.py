@@ -1,11 +1,11 @@
-"""Python source in the making: lines, names, and the objects that the lines refer to."""
+"""A builder of Python source: lines, names, and the objects that the lines refer to."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 
-class Source:
+class SourceBuilder:
     """The body of one function."""
 
     def __init__(self, **constants: Any) -> None:

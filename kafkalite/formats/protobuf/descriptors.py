@@ -29,14 +29,14 @@ _BASE64: Final = re.compile(r"[A-Za-z0-9+/]+={0,2}")
 """No schema's text matches this: every statement has a space or punctuation."""
 
 
-class Source(NamedTuple):
+class SchemaSource(NamedTuple):
     """A schema, in either form, and the name under which another schema imports it."""
 
     name: str
     schema: str
 
 
-class Loaded(NamedTuple):
+class LoadedSchema(NamedTuple):
     """A valid schema."""
 
     proto: Any
@@ -45,9 +45,9 @@ class Loaded(NamedTuple):
     """Its `FileDescriptor`, in a pool of its own."""
 
 
-def source_of(name: str, registered: Mapping[str, Any]) -> Source:
+def source_of(name: str, registered: Mapping[str, Any]) -> SchemaSource:
     """Return the source for a value of the topic `_schemas`. Confluent's registry stores only the text."""
-    return Source(name, registered.get("descriptor") or registered["schema"])
+    return SchemaSource(name, registered.get("descriptor") or registered["schema"])
 
 
 def is_descriptor(schema: str) -> bool:
@@ -69,7 +69,7 @@ def encode(proto: Any) -> str:
 
 
 @lru_cache(maxsize=64)
-def load(schema: str, references: tuple[Source, ...]) -> Loaded:
+def load(schema: str, references: tuple[SchemaSource, ...]) -> LoadedSchema:
     """Validate a schema. `references` are the schemas that it uses, dependencies first. Raises `ValueError`."""
     files = dict(known_imports())
     for name, referenced in references:
@@ -81,7 +81,7 @@ def load(schema: str, references: tuple[Source, ...]) -> Loaded:
             _check_names(file)
         for file in _imports(proto.dependency, files):
             pool.AddSerializedFile(file.SerializeToString())
-        return Loaded(proto, pool.AddSerializedFile(_renamed(proto, FILE_NAME).SerializeToString()))
+        return LoadedSchema(proto, pool.AddSerializedFile(_renamed(proto, FILE_NAME).SerializeToString()))
     except (TypeError, DecodeError) as error:
         raise ValueError(str(error)) from None
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, message_factory, text_encoding, text_format
 from google.protobuf.message import DecodeError
 
-from kafkalite.formats.protobuf.descriptors import Loaded, default_json_name
+from kafkalite.formats.protobuf.descriptors import LoadedSchema, default_json_name
 
 Field: Final = descriptor_pb2.FieldDescriptorProto
 MAX_FIELD_NUMBER: Final = 2**29 - 1
@@ -21,7 +21,7 @@ MAX_FIELD_NUMBER: Final = 2**29 - 1
 _VISIBILITY: Final = {1: "local ", 2: "export "}
 
 
-def to_text(schema: Loaded) -> str:
+def to_text(schema: LoadedSchema) -> str:
     """Return the text of a schema. Raises `ValueError` if it cannot be written."""
     try:
         return "\n".join(_Printer(schema).lines()) + "\n"
@@ -30,7 +30,7 @@ def to_text(schema: Loaded) -> str:
 
 
 class _Printer:
-    def __init__(self, schema: Loaded) -> None:
+    def __init__(self, schema: LoadedSchema) -> None:
         self._proto = schema.proto
         self._pool = schema.file.pool
         self._syntax = schema.proto.syntax or "proto2"

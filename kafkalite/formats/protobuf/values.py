@@ -15,7 +15,7 @@ from typing import Any, Final
 from google.protobuf import json_format, message_factory
 
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, Allowance, OutOfRange
+from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, OutOfRange, ValueBudget
 
 TIMESTAMP: Final = "google.protobuf.Timestamp"
 DECIMAL: Final = "confluent.type.Decimal"
@@ -28,11 +28,11 @@ DYNAMIC: Final = frozenset(f"google.protobuf.{name}" for name in ("Struct", "Val
 MAX_PATH_LENGTH: Final = 100
 MAX_VARINT_BYTES: Final = 5
 SPARSE_BYTES: Final = 1 << 14
-"""Smaller data has the `Allowance` of this size: absent fields take no bytes, and most fields are often absent."""
+"""Smaller data has the `ValueBudget` of this size: absent fields take no bytes, and most fields are often absent."""
 MAX_PARSED_FIELDS: Final = 1 << 24
 """The fields of all nested messages, estimated before parsing: the parser allocates them even for an empty one."""
 
-_Convert = Callable[[Any, Allowance], Any]
+_Convert = Callable[[Any, ValueBudget], Any]
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SPECIAL: Final[Mapping[str, Callable[[Any], Any]]] = {
     TIMESTAMP: lambda time: _EPOCH + timedelta(seconds=time.seconds, microseconds=time.nanos // 1000),
@@ -87,7 +87,7 @@ def reader(descriptor: Any) -> Callable[[bytes], Any]:
         message = parse(data[read_path(data)[1] :])
         if not message.IsInitialized():
             raise DeserializationError(f"it lacks the required fields {message.FindInitializationErrors()}")
-        return converters.convert(message, Allowance(max(len(data), SPARSE_BYTES)))
+        return converters.convert(message, ValueBudget(max(len(data), SPARSE_BYTES)))
 
     return read
 
@@ -113,7 +113,7 @@ class _Converters:
     def __init__(self) -> None:
         self._by_type: dict[Any, _Convert] = {}
 
-    def convert(self, message: Any, allowance: Allowance) -> Any:
+    def convert(self, message: Any, allowance: ValueBudget) -> Any:
         descriptor = message.DESCRIPTOR
         if special := _SPECIAL.get(descriptor.full_name):
             try:
@@ -128,7 +128,7 @@ class _Converters:
         fields = [(field.name, field.has_presence, self._for_field(field)) for field in descriptor.fields]
         weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _, _ in fields)
 
-        def convert_message(message: Any, allowance: Allowance) -> dict[str, Any]:
+        def convert_message(message: Any, allowance: ValueBudget) -> dict[str, Any]:
             allowance.spend(weight)
             return {
                 name: None
@@ -151,7 +151,7 @@ class _Converters:
             return self.convert if field.message_type is not None else lambda value, _: value
         names = {value.number: value.name for value in reversed(field.enum_type.values)}  # the first alias wins
 
-        def name_of(number: int, allowance: Allowance) -> str:
+        def name_of(number: int, allowance: ValueBudget) -> str:
             name: str = names.get(number) or str(number)
             allowance.spend(len(name) // CHARACTERS_PER_VALUE)
             return name

@@ -29,7 +29,7 @@ class Markers:
             found.append((last_offset, kind == control.COMMIT))
             self.count += 1
 
-    def verdict(self, envelope: Envelope) -> bool | None:
+    def is_committed(self, envelope: Envelope) -> bool | None:
         """Return the type of the producer's first control batch after a batch: commit or abort; None if there is none
         yet.
         """

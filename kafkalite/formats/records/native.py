@@ -27,7 +27,6 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME, Envelope, Sealed
 
 HeaderTuple = tuple[tuple[str, bytes | None], ...]
 NO_HEADERS: Final[HeaderTuple] = ()
-COLUMN_COUNT: Final = 5
 
 _pack: Callable[[object], bytes] = msgpack.Packer().pack
 """All threads share it: packing bytes and numbers runs no Python code, so no other thread can interrupt it."""

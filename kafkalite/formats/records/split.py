@@ -5,7 +5,7 @@ from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, Envelope, SealedBatch, codec_of
 
 
-def fitted(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = False) -> list[SealedBatch]:
+def split_to_fit(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = False) -> list[SealedBatch]:
     """Return a batch's records, in order, as batches that a server accepts for a topic with this limit."""
     if decompress and codec_of(batch):
         envelope, columns = opened(batch, 0)
@@ -15,7 +15,7 @@ def fitted(batch: SealedBatch, max_record_bytes: int, *, decompress: bool = Fals
     envelope, columns = opened(batch, 0)
     length = max(1, batch.count * max_record_bytes // len(batch.payload))
     runs = (native.pick(columns, range(at, min(at + length, batch.count))) for at in range(0, batch.count, length))
-    return [part for run in runs for part in fitted(sealed_like(envelope, run), max_record_bytes)]
+    return [part for run in runs for part in split_to_fit(sealed_like(envelope, run), max_record_bytes)]
 
 
 def sealed_like(envelope: Envelope, columns: native.Columns) -> SealedBatch:

@@ -24,7 +24,7 @@ T = TypeVar("T")
 NO_NAN = "JSON has no NaN and no infinity. Send None in a field that allows it, or use kafkalite.MSGPACK."
 
 
-class Made:
+class Immutable:
     """An immutable value. Two values are equal if they have the same class and equal fields.
 
     (dataclasses would do the same, but importing them takes a fifth of the time that importing kafkalite may take.)

@@ -209,7 +209,7 @@ def _described(annotation: Any) -> inspect.Type:
 # Unions
 
 
-class Member(NamedTuple):
+class UnionMember(NamedTuple):
     """One class of a union."""
 
     tp: Any
@@ -223,7 +223,7 @@ class TaggedUnion(NamedTuple):
     """A union of classes, and the field that tells them apart."""
 
     field: str
-    members: list[Member]
+    members: list[UnionMember]
 
 
 def tagged_union(tp: Any) -> TaggedUnion | None:
@@ -245,7 +245,9 @@ def tagged_union(tp: Any) -> TaggedUnion | None:
             raise TypeError(f"{type_name(part)} is not written as a JSON object, so it cannot have a `type` field")
         described.append(fields)
     for name in sorted(described[0], key=lambda name: (name != TYPE_FIELD, name)):
-        found = [Member(part, _tags(fields.get(name)), True) for part, fields in zip(parts, described, strict=True)]
+        found = [
+            UnionMember(part, _tags(fields.get(name)), True) for part, fields in zip(parts, described, strict=True)
+        ]
         if all(member.tags for member in found) and _clash(found) is None:
             return TaggedUnion(name, found)
     found = list(map(_named_member, parts, described))
@@ -266,9 +268,9 @@ def _tags(info: Any) -> tuple[Any, ...]:
     return tuple(info.values) if is_tag else ()
 
 
-def _named_member(tp: Any, fields: Mapping[str, Any]) -> Member:
+def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
     if tags := _tags(fields.get(TYPE_FIELD)):
-        return Member(tp, tags, True)
+        return UnionMember(tp, tags, True)
     if TYPE_FIELD in fields:
         raise TypeError(
             f"{type_name(tp)} has its own field `type`, where the class name would be stored: make it a Literal, "
@@ -276,10 +278,10 @@ def _named_member(tp: Any, fields: Mapping[str, Any]) -> Member:
         )
     if is_typed_dict(class_of(tp)):
         raise TypeError(f"a {type_name(tp)} is a plain dict at run time: give it a Literal field named `type`")
-    return Member(tp, (class_of(tp).__name__,), False)
+    return UnionMember(tp, (class_of(tp).__name__,), False)
 
 
-def _clash(found: list[Member]) -> str | None:
+def _clash(found: list[UnionMember]) -> str | None:
     """Describe two members that have the same tag or the same class."""
     for index, one in enumerate(found):
         for other in found[:index]:

@@ -18,7 +18,7 @@ from itertools import chain
 from types import NoneType
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from kafkalite.formats.serde.base import Made, failed_read, failed_write, wrong_type
+from kafkalite.formats.serde.base import Immutable, failed_read, failed_write, wrong_type
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -31,7 +31,7 @@ _BYTES_OR_NULL = frozenset((bytes, NoneType))
 _INT = frozenset((int,))
 
 
-class BytesSerde(Made, Generic[B]):
+class BytesSerde(Immutable, Generic[B]):
     """Bytes as they are; with `is_identity` null too, which is the default serde of keys and values."""
 
     __slots__ = ("is_identity",)
@@ -78,7 +78,7 @@ def _bytes_fix(value: object) -> str:
     return "Declare the topic's type (key= or value=): str, int, a dataclass, kafkalite.JSON, kafkalite.MSGPACK."
 
 
-class StrSerde(Made):
+class StrSerde(Immutable):
     """UTF-8."""
 
     __slots__ = ()
@@ -120,7 +120,7 @@ class StrSerde(Made):
             return [self.deserialize(data) for data in datas]
 
 
-class IntSerde(Made):
+class IntSerde(Immutable):
     """8 bytes, big-endian, signed."""
 
     __slots__ = ()
@@ -165,7 +165,7 @@ class IntSerde(Made):
             return [self.deserialize(data) for data in datas]
 
 
-class UuidSerde(Made):
+class UuidSerde(Immutable):
     """The text of a UUID. The class is an argument, because importing `uuid` would slow down importing kafkalite."""
 
     __slots__ = ("tp",)

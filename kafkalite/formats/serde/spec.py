@@ -17,7 +17,7 @@ from types import NoneType
 from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError, text_of
-from kafkalite.formats.serde.base import BatchSerde, Made, Serde, brief, failed_read, failed_write, type_name
+from kafkalite.formats.serde.base import BatchSerde, Immutable, Serde, brief, failed_read, failed_write, type_name
 from kafkalite.formats.serde.hints import expand, is_union, unwrap
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.typed import TypedSerde, is_json_spec, json
@@ -118,7 +118,7 @@ def optional(inner: "type[T] | TypeForm[T] | Serde[T]", /) -> Serde[T | None]:
     return OptionalSerde(serde)
 
 
-class OptionalSerde(Made, Generic[T]):
+class OptionalSerde(Immutable, Generic[T]):
     """Reads and writes null as `None`. All other values go through the inner serde, which never gets a null."""
 
     __slots__ = ("inner",)
@@ -153,7 +153,7 @@ class OptionalSerde(Made, Generic[T]):
         return [None if data is None else next(values) for data in datas]
 
 
-class CustomSerde(Made, Generic[T]):
+class CustomSerde(Immutable, Generic[T]):
     """Wraps a user's serde: adds the batch functions, checks results, and turns exceptions into kafkalite's.
 
     The user's serde gets nulls on both sides, and decides what they mean.

@@ -23,7 +23,7 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, get_args, get_origin
 
 from kafkalite.errors import ConfigError
-from kafkalite.formats.serde.base import NO_NAN, Made, Serde, failed_read, failed_write, type_name, wrong_type
+from kafkalite.formats.serde.base import NO_NAN, Immutable, Serde, failed_read, failed_write, type_name, wrong_type
 from kafkalite.formats.serde.hints import (
     bare,
     class_of,
@@ -64,7 +64,7 @@ class Converter(NamedTuple):
     """Whether msgspec can search the values for NaN."""
 
 
-class TypedSerde(Made, Generic[T]):
+class TypedSerde(Immutable, Generic[T]):
     """JSON or MessagePack of a type. With `Any` nothing is validated.
 
     With `is_sorted`, equal values have equal bytes, whatever the order of their dicts and sets. Keys need this, because

@@ -17,7 +17,7 @@ CHUNK_BYTES: Final = 16 << 20
 """A chunk is full when it has this many records, or this many bytes of values."""
 RECORDS_PER_SIZE_CHECK: Final = 64
 POLL_SECONDS: Final = 0.1
-"""The longest time that `Follower.poll` waits for a batch."""
+"""The longest time that `ChunkFollower.poll` waits for a batch."""
 
 
 class Chunk(NamedTuple):
@@ -100,7 +100,7 @@ def from_records(records: Iterator[RawRecord]) -> Iterator[Chunk]:
         yield Chunk(partitions, Columns(*columns))
 
 
-class Follower:
+class ChunkFollower:
     """Follows a topic in chunks. A chunk ends at the end offsets that the topic had when the chunk began.
 
     A partition may end in offsets that no reader gets, such as a transaction marker. Then the chunk ends with the first

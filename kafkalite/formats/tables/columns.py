@@ -18,7 +18,7 @@ import msgspec
 from kafkalite.formats.decoded import OutOfRangeError
 from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.kinds import MISFIT, UNKNOWN, Kind
-from kafkalite.formats.tables.loading import MALFORMED, Broken
+from kafkalite.formats.tables.loading import MALFORMED, Undecodable
 
 MAX_SHOWN: Final = 60
 """The number of characters of a value that a message shows."""
@@ -63,7 +63,7 @@ class Column:
         if not widens or (pinned and self.kind.family == "json"):
             convert = {"VARCHAR": kinds.ANY_TEXT, "JSON": kinds.ANY_JSON}.get(self.kind.name, self.kind).convert
         for index, value in enumerate(values):
-            if type(value) is Broken:
+            if type(value) is Undecodable:
                 misfits[index] = f"{self.field!r} cannot be decoded: {value.message}"
             elif value is not None:
                 try:

@@ -36,7 +36,7 @@ from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.columns import Column, FastDecoder, assign_names, fold
 from kafkalite.formats.tables.declared import IDENTIFIER, Declaration, parse_type, starting_kind, unquoted
 from kafkalite.formats.tables.kinds import UNKNOWN, Kind, quoted
-from kafkalite.formats.tables.loading import Broken, Loader
+from kafkalite.formats.tables.loading import Loader, Undecodable
 from kafkalite.formats.tables.readers import StoreReader, TopicReader, offset_ranges, read_ranges
 from kafkalite.formats.tables.registered import Schema, Schemas
 
@@ -91,7 +91,7 @@ class _Reading:
         self.invalid: dict[int, str] = {}
         self.unreadable: dict[int, str] = {}
 
-    def report(self, index: int, part: str, broken: Broken) -> None:
+    def report(self, index: int, part: str, broken: Undecodable) -> None:
         problems = self.unreadable if broken.is_unreadable else self.invalid
         problems.setdefault(index, f"the {part} cannot be decoded: {broken.message}")
 
@@ -321,10 +321,10 @@ class Layout:
                 for name in row:
                     self._add(reading, name, index)
         for index, value in enumerate(loaded):
-            if type(value) is Broken and (value.is_unreadable or self.columns):
+            if type(value) is Undecodable and (value.is_unreadable or self.columns):
                 reading.report(index, "value", value)
             elif value is not None and type(value) is not dict and self.columns:
-                reading.report(index, "value", Broken("it is not an object, so it has no fields"))
+                reading.report(index, "value", Undecodable("it is not an object, so it has no fields"))
         for column in [*wanted, *list(self.columns.values())[count:]]:
             get = kinds.get_ignoring_case if column.ignores_case else dict.get
             reading.values[column] = self._convert(reading, column, [get(row, column.field) for row in rows])
@@ -375,7 +375,7 @@ class Layout:
         for index, (data, key) in enumerate(zip(keys, loaded, strict=True)):
             if is_plain and not self._keys.has_schema(data):
                 loaded[index] = to_text(data)
-            elif type(key) is Broken:
+            elif type(key) is Undecodable:
                 reading.report(index, "key", key)
                 loaded[index] = None
         reading.values[self.key] = self._convert(reading, self.key, loaded)
@@ -403,11 +403,11 @@ class Layout:
         is_int, whole = self._values.format == "int", list[Any]()
         for index, (data, value) in enumerate(zip(items, self._values.load(items), strict=True)):
             is_encoded = not is_text or self._values.has_schema(data)
-            if is_encoded and type(value) is Broken:
+            if is_encoded and type(value) is Undecodable:
                 reading.report(index, "value", value)
             if is_int or data is None:
                 whole.append(value if type(value) is int else None)
-            elif is_encoded and type(value) is not Broken:
+            elif is_encoded and type(value) is not Undecodable:
                 whole.append(None if value is None else to_json(value).decode())
             else:
                 whole.append(data.decode("utf-8", "backslashreplace"))

@@ -28,7 +28,7 @@ _decode: Final = msgspec.json.Decoder(float_hook=Raw).decode
 _decode_members: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
-class Broken(NamedTuple):
+class Undecodable(NamedTuple):
     """Stands for a key, a value or a field that cannot be decoded."""
 
     message: str
@@ -63,7 +63,7 @@ class Loader:
                 try:
                     schema = self._schemas.schema_of(data)
                 except DeserializationError as error:
-                    loaded.append(Broken(str(error), isinstance(error, UnreadableError)))
+                    loaded.append(Undecodable(str(error), isinstance(error, UnreadableError)))
                 else:
                     on_schema(schema, index)
                     loaded.append(_guarded(schema.read or _from_json, data[HEADER_SIZE:]))
@@ -105,7 +105,7 @@ def _guarded(decode: Callable[[Any], Any], data: bytes | Raw) -> Any:
     except UnsupportedError:  # an extra is missing
         raise
     except Exception as error:  # noqa: BLE001  (a user's serde may raise anything)
-        return Broken(str(error) or type(error).__name__)
+        return Undecodable(str(error) or type(error).__name__)
 
 
 def _from_json(data: bytes) -> Any:

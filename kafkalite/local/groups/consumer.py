@@ -216,7 +216,7 @@ class LocalMember:
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.poke([self.membership.slot])
+        self._engine.wakeup.notify([self.membership.slot])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
         membership, assignment = self.membership, self._assignment

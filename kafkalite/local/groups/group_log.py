@@ -37,7 +37,7 @@ from kafkalite.formats.codec.internal_records import (
     decode,
     group_prefix,
 )
-from kafkalite.formats.codec.record import Record
+from kafkalite.formats.codec.record import InternalRecord
 from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
@@ -153,7 +153,7 @@ class Loaded:
     def changes(self) -> list[KeyedRecord]:
         """Return the records that have changed since the group was loaded."""
         group = self.group
-        records: list[Record] = []
+        records: list[InternalRecord] = []
         deleted: list[bytes] = []
         if "" in group.changed:
             records.append(ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch))
@@ -188,7 +188,7 @@ class Loaded:
         for topic_id in [topic_id for topic_id in self.met if self.topics.identified(topic_id) is None]:
             del self.met[topic_id]
 
-    def _records_of(self, member: Member) -> list[Record]:
+    def _records_of(self, member: Member) -> list[InternalRecord]:
         group_id, topics = self.group.group_id, self.topics
         return [
             ConsumerGroupMemberMetadata(

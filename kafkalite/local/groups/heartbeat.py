@@ -25,7 +25,7 @@ from kafkalite.local.groups.group_log import load, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
 from kafkalite.local.groups.step import Stepped, step
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
@@ -54,7 +54,7 @@ class Heartbeat:
         self._members: list[Membership] = []
         self._is_due = False
         self._last = 0
-        self._guard = Guard("maintaining group members")
+        self._guard = FailureGuard("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
         lifecycle.reset_in_child(self._reset_in_child)
 
@@ -123,7 +123,7 @@ class Heartbeat:
     def _maintain(self, member: Membership, now: int, catalog: int, *, is_late: bool) -> None:
         if catalog not in (member.catalog, member.announced_catalog):
             member.announced_catalog = catalog
-            self.engine.wakeup.poke([member.slot])
+            self.engine.wakeup.notify([member.slot])
         if member.has_changed():
             member.interrupt()
         self._check_poll_interval(member, now, is_late=is_late)
@@ -218,7 +218,7 @@ class Heartbeat:
         self.engine.decide(decide, timeout, waits=False)
         for stepped in all_stepped:
             stepped.settle(files)
-        self.engine.wakeup.poke(map(epoch_slot, groups))
+        self.engine.wakeup.notify(map(epoch_slot, groups))
         for member in list(self._members):
             if member.group_id in groups:
                 groups.discard(member.group_id)

@@ -347,7 +347,7 @@ class Membership:
         self._engine.decide(decide, waits=False)
         stepped.settle(self._engine.member_files)
         if stepped.is_changed:
-            self._engine.wakeup.poke([self._slot])
+            self._engine.wakeup.notify([self._slot])
         self.record_deadline(found[0].next_deadline(), seen)
         return found[0]
 

@@ -229,7 +229,7 @@ class LogReader:
         """
         if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
             self._markers = Markers(envelope)
-        return self._markers.verdict(envelope) if self._scan(envelope) else None
+        return self._markers.is_committed(envelope) if self._scan(envelope) else None
 
     def is_undisturbed(self, envelope: Envelope) -> bool:
         """Return whether compaction has not yet reached a transactional batch, and therefore its marker.
@@ -246,7 +246,7 @@ class LogReader:
         """Read ahead until the batch is decided or the log ends. Return whether it is decided."""
         markers = self._markers
         assert markers is not None
-        while markers.verdict(envelope) is None:
+        while markers.is_committed(envelope) is None:
             rows = self._published(markers.end)
             if not rows:
                 return False

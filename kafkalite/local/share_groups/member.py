@@ -21,7 +21,7 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
-from kafkalite.storage.commit import OwnWrite
+from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
@@ -174,7 +174,7 @@ class LocalShareMember:
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.poke([key.log_id for key in list(self._readers)])
+        self._engine.wakeup.notify([key.log_id for key in list(self._readers)])
 
     # Exchanging
 
@@ -214,7 +214,7 @@ class LocalShareMember:
 
     def _commit(self, step: ShareStep, exchange: Exchange, *, waits: bool = True) -> None:
         """Commit a step, add its results to the exchange, and wake other members for released records."""
-        operation = OwnWrite(decide=self._state.decide(step))
+        operation = InternalWrite(decide=self._state.decide(step))
         try:
             self._engine.commit(operation, waits=waits)
         finally:
@@ -227,7 +227,7 @@ class LocalShareMember:
                 ]
                 exchange.archived_count += report_archived(self._config.group_id, step)
                 if step.freed:
-                    self._engine.wakeup.poke([key.log_id for key in step.freed])
+                    self._engine.wakeup.notify([key.log_id for key in step.freed])
 
     def _read(self, step: ShareStep, exchange: Exchange, max_bytes: int | None) -> None:
         """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from kafkalite.formats.codec.fields import Bytes, Int32, String, Struct
 from kafkalite.protocol.api import Api
-from kafkalite.protocol.extension import FIRST_KEY, Failure
+from kafkalite.protocol.extension import FIRST_KEY, ErrorDetails
 
 MAX_ITEMS: Final = 10_000
 """Entries of one argument, such as settings, groups or offsets."""
@@ -26,7 +26,7 @@ class AdminResponse(Struct):
     """The method's result in MessagePack, or its failure."""
 
     throttle_time_ms: Int32 = 0
-    failure: Failure | None = None
+    failure: ErrorDetails | None = None
     result: Bytes = b""
 
 

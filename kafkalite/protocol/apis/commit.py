@@ -16,7 +16,7 @@ from typing import Final
 
 from kafkalite.formats.codec.fields import Boolean, Bytes, Int8, Int16, Int32, Int64, Records, String, Struct, Uuid
 from kafkalite.protocol.api import Api
-from kafkalite.protocol.extension import FIRST_KEY, Failure
+from kafkalite.protocol.extension import FIRST_KEY, ErrorDetails
 
 MAX_COMMITS: Final = 256
 """Commits of one request."""
@@ -117,7 +117,7 @@ class CommitResult(Struct):
     """The outcome of a commit. If it is stored: the base offset and maximum timestamp of each batch, and its claim."""
 
     status: Int8
-    failure: Failure | None = None
+    failure: ErrorDetails | None = None
     base_offsets: Sequence[Int64] = ()
     timestamps_ms: Sequence[Int64] = ()
     claim: TransactionalClaim | None = None
@@ -127,7 +127,7 @@ class CommitResponse(Struct):
     """A result for each commit, unless the whole request failed."""
 
     throttle_time_ms: Int32 = 0
-    failure: Failure | None = None
+    failure: ErrorDetails | None = None
     leader_epoch: Int64 = -1
     max_commit_bytes: Int32 = 0
     max_request_bytes: Int32 = 0

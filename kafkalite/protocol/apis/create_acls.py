@@ -1,4 +1,4 @@
-"""CreateAcls: add access control lists. `storage.access.acls` has the numbers."""
+"""CreateAcls: add access control lists. `server.apis.describe_acls` has the codes."""
 
 from collections.abc import Sequence
 

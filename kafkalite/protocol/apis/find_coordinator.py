@@ -1,4 +1,4 @@
-"""FindCoordinator: the broker that looks after a group or a transactional id.
+"""FindCoordinator: the broker that coordinates a group or a transactional id.
 
 Version 4 and later ask for several keys at once. Key types: 0 group, 1 transactional id, 2 share partition.
 """

@@ -4,7 +4,7 @@ from typing import Final
 
 from kafkalite.formats.codec.fields import Boolean, Bytes, Int32, Int64, Records, String, Struct, Uuid
 from kafkalite.protocol.api import Api
-from kafkalite.protocol.extension import FIRST_KEY, Failure
+from kafkalite.protocol.extension import FIRST_KEY, ErrorDetails
 
 MAX_KEY_BYTES: Final = 15 * 2**20
 """The largest key that fits into a request."""
@@ -28,7 +28,7 @@ class LookupResponse(Struct):
     """
 
     throttle_time_ms: Int32 = 0
-    failure: Failure | None = None
+    failure: ErrorDetails | None = None
     partition_count: Int32 = 0
     end_offset: Int64 = -1
     records: Records | None = None

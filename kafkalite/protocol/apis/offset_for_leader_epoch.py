@@ -1,4 +1,4 @@
-"""OffsetForLeaderEpoch: where an epoch ends in a log, to find where two logs part."""
+"""OffsetForLeaderEpoch: where an epoch ends in a log, to find where two logs diverge."""
 
 from collections.abc import Sequence
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from kafkalite.formats.codec.fields import Boolean, Bytes, Int8, Int16, Int32, Int64, Records, String, Struct, Uuid
 from kafkalite.protocol.api import Api
-from kafkalite.protocol.extension import FIRST_KEY, Failure
+from kafkalite.protocol.extension import FIRST_KEY, ErrorDetails
 
 ACKNOWLEDGE_TYPES: Final = ("skip", "accept", "release", "reject", "renew", "return")
 """The types of acknowledgements, by their number. The first five numbers are Kafka's."""
@@ -115,7 +115,7 @@ class ShareResponse(Struct):
     """The outcome of an action. That of an exchange is valid together with a `failure`."""
 
     throttle_time_ms: Int32 = 0
-    failure: Failure | None = None
+    failure: ErrorDetails | None = None
     member_id: String = ""
     is_settled: Boolean = False
     refused: Sequence[OffsetRange] = ()

@@ -1,4 +1,4 @@
-"""SyncGroup: the leader of a classic group hands in the assignments, and each member gets its own."""
+"""SyncGroup: the leader of a classic group sends the assignments, and each member gets its own."""
 
 from collections.abc import Sequence
 

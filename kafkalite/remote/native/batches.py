@@ -10,7 +10,7 @@ from typing import Final
 
 from kafkalite.common.operation import Append
 from kafkalite.formats.records import envelope
-from kafkalite.formats.records.split import fitted
+from kafkalite.formats.records.split import split_to_fit
 from kafkalite.protocol.apis.commit import NO_OFFSET, CommitBatch
 
 MAX_OFFSET: Final = 2**63 - 1
@@ -35,7 +35,7 @@ def _parts(append: Append, *, decompress: bool) -> Iterator[CommitBatch]:
     if expected is not None and not 0 <= expected <= MAX_OFFSET:
         expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
     start = 0
-    for part in fitted(batch, topic.max_record_bytes, decompress=decompress):
+    for part in split_to_fit(batch, topic.max_record_bytes, decompress=decompress):
         times = due_ms[start : start + part.count]
         yield CommitBatch(
             name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,

@@ -19,7 +19,7 @@ from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
-from kafkalite.protocol.extension import Failure
+from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.protocol.signatures import TopicDescription, TopicReference, signature_of
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -32,7 +32,7 @@ from kafkalite.storage.access.acls import read_acls, restriction
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.access.users import first_credentials
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system.loop.threads import CHORES, READS, SCANS
+from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
 from kafkalite.system.network import host_and_port
 
 _PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]
@@ -53,7 +53,7 @@ async def admin(request: AdminRequest, call: Call) -> AdminResponse:
     """Run one method."""
     method = METHODS.get(request.method)
     result = await on_leader(call, lambda: _run(method, request, call), READS if method is None else method.pool)
-    return AdminResponse(failure=result) if isinstance(result, Failure) else AdminResponse(result=result)
+    return AdminResponse(failure=result) if isinstance(result, ErrorDetails) else AdminResponse(result=result)
 
 
 def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
@@ -156,7 +156,7 @@ def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:
 
 def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
     if partitions is not None:
-        PartitionBudget(call.broker.topics).take(topic.missing(check_count(partitions)))
+        PartitionBudget(call.broker.topics).take(topic.partitions_to_add(check_count(partitions)))
     _public(call, topic).alter(partitions=partitions, config=settings)
 
 
@@ -224,25 +224,26 @@ _ROWS: Final = (
     Method(Topics.settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS, lambda _, topic: topic.settings),
     Method(Topics.describe_settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS,
            lambda _, topic: config.describe_topic(topic.overrides)),
-    Method(Topics.create, _may_create, CHORES, _create_topic),
-    Method(Topics.choose_partitions, _may_choose_partitions, CHORES, _choose_partitions),
-    Method(Topics.alter, _may_alter_topic, CHORES, _alter_topic),
+    Method(Topics.create, _may_create, MAINTENANCE, _create_topic),
+    Method(Topics.choose_partitions, _may_choose_partitions, MAINTENANCE, _choose_partitions),
+    Method(Topics.alter, _may_alter_topic, MAINTENANCE, _alter_topic),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            lambda call, topic: delayed.count(call.broker.engine, topic)),
     Method(Admin.groups, _needs("DESCRIBE", "GROUP"), SCANS, _groups),
-    Method(Admin.alter_offsets, _may_alter_offsets, CHORES,
+    Method(Admin.alter_offsets, _may_alter_offsets, MAINTENANCE,
            lambda call, group_id, offsets: call.broker.store.admin.alter_offsets(group_id, offsets)),
-    Method(Admin.delete_group, _needs("DELETE", "GROUP"), CHORES,
+    Method(Admin.delete_group, _needs("DELETE", "GROUP"), MAINTENANCE,
            lambda call, group_id: call.broker.store.admin.delete_group(group_id)),
     Method(Admin.settings, _needs("DESCRIBE_CONFIGS", "CLUSTER"), READS, lambda call, _: call.broker.engine.settings()),
-    Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), CHORES,
+    Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), MAINTENANCE,
            lambda call, settings: call.broker.store.alter(config=settings)),
-    Method(Admin.flush, _may_write, CHORES, lambda call, _: call.broker.engine.flush()),
+    Method(Admin.flush, _may_write, MAINTENANCE, lambda call, _: call.broker.engine.flush()),
     Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
     Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
     Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),
-    Method(Admin.clear_acls, _needs("ALTER", "CLUSTER"), CHORES, lambda call: call.broker.store.admin.clear_acls()),
+    Method(Admin.clear_acls, _needs("ALTER", "CLUSTER"), MAINTENANCE,
+           lambda call: call.broker.store.admin.clear_acls()),
     Method(RemoteAccess.policy, _needs("DESCRIBE", "CLUSTER"), SCANS, _policy),
 )
 # fmt: on
@@ -253,6 +254,6 @@ ENDPOINT = Endpoint(
     admin,
     versions=(0, 0),
     rights={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
-    limits=Limits(CHORES, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
+    limits=Limits(MAINTENANCE, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
     quota=CONSUMER,
 )

@@ -18,7 +18,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage.access.quotas import alter_quotas
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:
@@ -53,6 +53,6 @@ ENDPOINT = Endpoint(
     alter_client_quotas,
     versions=(0, 1),
     rights={"CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

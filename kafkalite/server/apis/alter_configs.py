@@ -22,7 +22,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.storage import catalog_changes, group_config
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 
@@ -145,6 +145,6 @@ ENDPOINT = Endpoint(
     alter_configs,
     versions=(0, 2),
     rights={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

@@ -19,7 +19,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def alter_share_group_offsets(
@@ -66,5 +66,5 @@ ENDPOINT = Endpoint(
     alter_share_group_offsets,
     versions=(0, 0),
     rights={"GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(CHORES),
+    limits=Limits(MAINTENANCE),
 )

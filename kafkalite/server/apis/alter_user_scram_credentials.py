@@ -20,8 +20,8 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.storage.access.users import Credential, change_user, credentials, of_salted
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.storage.access.users import Credential, change_user, credential_from_salted, credentials
+from kafkalite.system.loop.threads import MAINTENANCE
 
 Change = ScramCredentialDeletion | ScramCredentialUpsertion
 
@@ -85,7 +85,7 @@ def _credential(change: Change) -> Credential | None:
     if isinstance(change, ScramCredentialDeletion):
         return None
     salt, salted = bytes(change.salt), bytes(change.salted_password)
-    return of_salted(salted, BY_NUMBER[change.mechanism], salt, change.iterations)
+    return credential_from_salted(salted, BY_NUMBER[change.mechanism], salt, change.iterations)
 
 
 ENDPOINT = Endpoint(
@@ -93,5 +93,5 @@ ENDPOINT = Endpoint(
     alter_user_scram_credentials,
     versions=(0, 0),
     rights={"CLUSTER": "ALTER"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

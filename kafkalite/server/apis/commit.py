@@ -45,7 +45,7 @@ from kafkalite.protocol.apis.commit import (
     CommitResult,
     Status,
 )
-from kafkalite.protocol.extension import Failure
+from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -81,7 +81,7 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
     commits = await on_leader(call, lambda: _prepare_all(request, call, request_budget(size)), pool, proves=False)
-    if isinstance(commits, Failure):
+    if isinstance(commits, ErrorDetails):
         return CommitResponse(failure=commits)
     if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
         if added := sum(one.added_bytes for one in queued):  # the connection counts the request, and then waits

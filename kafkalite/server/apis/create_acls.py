@@ -21,7 +21,7 @@ from kafkalite.server.error_code import RefusalError, forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import add_acls
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
@@ -79,6 +79,6 @@ ENDPOINT = Endpoint(
     create_acls,
     versions=(1, 3),
     rights={"CLUSTER": "ALTER"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

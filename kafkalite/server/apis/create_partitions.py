@@ -14,7 +14,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
@@ -33,7 +33,7 @@ def _outcome(
     try:
         if wanted.name in twice:
             raise named_twice(wanted.name)
-        count = call.topic(wanted.name).missing(check_count(wanted.count))
+        count = call.topic(wanted.name).partitions_to_add(check_count(wanted.count))
         if wanted.assignments is not None:
             if len(wanted.assignments) != count:
                 raise RefusalError(
@@ -55,5 +55,5 @@ ENDPOINT = Endpoint(
     create_partitions,
     versions=(0, 3),
     rights={"TOPIC": "ALTER"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

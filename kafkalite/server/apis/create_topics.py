@@ -26,7 +26,7 @@ from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
 from kafkalite.server.security.permissions import REFUSALS
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
@@ -121,5 +121,5 @@ ENDPOINT = Endpoint(
     create_topics,
     versions=(2, 7),
     rights={"TOPIC": "CREATE", "CLUSTER": "CREATE"},
-    limits=Limits(CHORES),
+    limits=Limits(MAINTENANCE),
 )

@@ -17,7 +17,7 @@ from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_FILTERS, Limits
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import delete_acls as delete
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:
@@ -53,6 +53,6 @@ ENDPOINT = Endpoint(
     delete_acls,
     versions=(1, 3),
     rights={"CLUSTER": "ALTER"},
-    limits=Limits(CHORES, max_items=MAX_FILTERS),
+    limits=Limits(MAINTENANCE, max_items=MAX_FILTERS),
     is_forwarded=True,
 )

@@ -13,7 +13,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
@@ -42,5 +42,5 @@ ENDPOINT = Endpoint(
     delete_groups,
     versions=(0, 2),
     rights={"GROUP": "DELETE"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES, merges_repeats=True),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
 )

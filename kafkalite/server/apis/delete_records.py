@@ -18,7 +18,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 ALL = -1
 
@@ -74,4 +74,6 @@ def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRec
     )
 
 
-ENDPOINT = Endpoint(DELETE_RECORDS, delete_records, versions=(0, 2), rights={"TOPIC": "DELETE"}, limits=Limits(CHORES))
+ENDPOINT = Endpoint(
+    DELETE_RECORDS, delete_records, versions=(0, 2), rights={"TOPIC": "DELETE"}, limits=Limits(MAINTENANCE)
+)

@@ -15,7 +15,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def delete_share_group_offsets(
@@ -51,5 +51,5 @@ ENDPOINT = Endpoint(
     delete_share_group_offsets,
     versions=(0, 0),
     rights={"GROUP": "DELETE", "TOPIC": "READ"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES, merges_repeats=True),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
 )

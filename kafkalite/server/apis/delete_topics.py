@@ -17,7 +17,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.logs.topics import named_twice, repeated
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:
@@ -62,5 +62,5 @@ ENDPOINT = Endpoint(
     delete_topics,
     versions=(1, 6),
     rights={"TOPIC": "DELETE"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

@@ -10,7 +10,7 @@ from kafkalite.server.apis.alter_configs import Alteration, Change, alter_all
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def incremental_alter_configs(
@@ -40,6 +40,6 @@ ENDPOINT = Endpoint(
     incremental_alter_configs,
     versions=(0, 1),
     rights={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(CHORES, max_items=MAX_ENTRIES),
+    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

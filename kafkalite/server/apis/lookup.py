@@ -14,7 +14,7 @@ from kafkalite.formats.records.compression import NONE
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.local.read import log_reader
 from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest, LookupResponse
-from kafkalite.protocol.extension import Failure
+from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
@@ -39,7 +39,7 @@ class _KeyEntry(NamedTuple):
 async def lookup(request: LookupRequest, call: Call) -> LookupResponse:
     """Only the leader responds, so that a client reads its own writes."""
     response = await on_leader(call, lambda: _lookup(request, call))
-    return LookupResponse(failure=response) if isinstance(response, Failure) else response
+    return LookupResponse(failure=response) if isinstance(response, ErrorDetails) else response
 
 
 def _lookup(request: LookupRequest, call: Call) -> LookupResponse:

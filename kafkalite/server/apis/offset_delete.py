@@ -25,7 +25,7 @@ from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.server.groups.coordinator import Groups
 from kafkalite.server.limits import Limits
-from kafkalite.system.loop.threads import CHORES
+from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
@@ -86,5 +86,9 @@ def _subscribed(group: ClassicGroup) -> set[str]:
 
 
 ENDPOINT = Endpoint(
-    OFFSET_DELETE, offset_delete, versions=(0, 0), rights={"GROUP": "DELETE", "TOPIC": "READ"}, limits=Limits(CHORES)
+    OFFSET_DELETE,
+    offset_delete,
+    versions=(0, 0),
+    rights={"GROUP": "DELETE", "TOPIC": "READ"},
+    limits=Limits(MAINTENANCE),
 )

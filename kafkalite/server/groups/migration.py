@@ -25,7 +25,7 @@ from kafkalite.local.groups.group_log import Loaded, load
 from kafkalite.local.groups.heartbeat import members_of_store
 from kafkalite.local.groups.state_machine import NONE, Member, Partitions
 from kafkalite.local.groups.step import Stepped, step
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
@@ -56,7 +56,7 @@ class Migration:
         self._engine = engine
         self._classic = classic
         self._consumer = consumer
-        self._guard = Guard("changing the type of a group")
+        self._guard = FailureGuard("changing the type of a group")
         self._interrupted: list[Answer] = []
         """The responses to requests that were waiting in upgraded groups. The next tick returns them."""
         self._abandoned: list[str] = []
@@ -159,7 +159,7 @@ class Migration:
             client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
             members_of_store(self._engine).add(client.membership)
-        self._engine.wakeup.poke([epoch_slot(group_id)])
+        self._engine.wakeup.notify([epoch_slot(group_id)])
 
     def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
         """Replace the classic group's record with those of its members. Return their partitions."""

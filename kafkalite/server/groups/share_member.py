@@ -274,7 +274,7 @@ class ServedMember:
         self._engine.commit(Operation(decide=self._state.decide(step)))
         report_archived(self.group_id, step)
         if step.freed:
-            self._engine.wakeup.poke([key.log_id for key in step.freed])
+            self._engine.wakeup.notify([key.log_id for key in step.freed])
 
     def _read(self, step: ShareStep, max_bytes: int) -> dict[PartitionId, AcquiredPartition]:
         """Read the acquired records. Finish offsets without a record, and give back records beyond `max_bytes`."""

@@ -39,7 +39,7 @@ from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
 from kafkalite.storage import delayed, internal_logs
-from kafkalite.storage.commit import OwnWrite
+from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.preconditions import check_expectation
@@ -95,7 +95,7 @@ class PendingCommit:
         if is_plain and len({one.log_id for one in self.appends if not one.due_ms}) == len(self.appends):
             return Operation(self._stamped(self.appends))
         may_be_letter = self.offsets and sum(one.size for one in self.targets) == 1  # `max_message_bytes` bounds it
-        return (OwnWrite if may_be_letter else Operation)(decide=self._decide)
+        return (InternalWrite if may_be_letter else Operation)(decide=self._decide)
 
     def settle(self, operation: Operation, failure: KafkaliteError | None) -> None:
         """Record the outcome of the operation. `failure` is what the engine raised for the whole batch."""

@@ -37,7 +37,7 @@ from kafkalite.local.transactions.state_machine import (
     refuse_fenced,
 )
 from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
@@ -60,7 +60,7 @@ class Transactions:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._guard = Guard("aborting a transaction after its timeout")
+        self._guard = FailureGuard("aborting a transaction after its timeout")
         found = engine.read(
             lambda snapshot: [one.name for one in transactional_ids(snapshot) if one.state is State.ONGOING]
         )

@@ -143,7 +143,7 @@ class Authentication:
 def is_password(engine: Engine, name: str, password: str) -> bool:
     """Return whether a user has this password. The check takes equally long for an unknown name."""
     mechanism, credential = next(iter(_credentials(engine, name).items()))
-    return credential.fits(password.encode(), mechanism)
+    return credential.matches(password.encode(), mechanism)
 
 
 def _credentials(engine: Engine, name: str) -> dict[str, Credential]:

@@ -40,19 +40,19 @@ class Credential(NamedTuple):
     def __repr__(self) -> str:
         return "<Credential>"
 
-    def fits(self, password: bytes, mechanism: str) -> bool:
+    def matches(self, password: bytes, mechanism: str) -> bool:
         """Return whether this is the right password. The check takes milliseconds, and runs in constant time."""
-        found = derived(password, mechanism, self.salt, self.iterations)
+        found = derive_credential(password, mechanism, self.salt, self.iterations)
         return hmac.compare_digest(found.stored_key, self.stored_key)
 
 
-def derived(password: bytes, mechanism: str, salt: bytes, iterations: int = ITERATIONS) -> Credential:
+def derive_credential(password: bytes, mechanism: str, salt: bytes, iterations: int = ITERATIONS) -> Credential:
     """Return the credential of a password."""
     salted = hashlib.pbkdf2_hmac(MECHANISMS[mechanism], password, salt, iterations)
-    return of_salted(salted, mechanism, salt, iterations)
+    return credential_from_salted(salted, mechanism, salt, iterations)
 
 
-def of_salted(salted: bytes, mechanism: str, salt: bytes, iterations: int) -> Credential:
+def credential_from_salted(salted: bytes, mechanism: str, salt: bytes, iterations: int) -> Credential:
     """Return the credential of a password that was already salted, as Kafka's administrators send it."""
     function = MECHANISMS[mechanism]
     stored_key = hashlib.new(function, hmac.digest(salted, b"Client Key", function)).digest()
@@ -65,7 +65,9 @@ def add_user(engine: Engine, name: str, password: str) -> None:
     check_password(name, password)
     raw = password.encode()
     change_user(
-        engine, name, {mechanism: derived(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS}
+        engine,
+        name,
+        {mechanism: derive_credential(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS},
     )
 
 

@@ -51,9 +51,9 @@ from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
 
 THREAD: Final = "kafkalite-cleaner"
-LATER_SECONDS: Final = 10.0
+RETRY_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
-REST: Final = 9
+PAUSE_FACTOR: Final = 9
 """A cleaning that is not yet due waits at least this many times the duration of the last one."""
 MAX_INLINE_ROWS: Final = 100_000
 """Maximum number of index rows to process while a caller waits: a few tenths of a second."""
@@ -79,7 +79,7 @@ class CompactReport(NamedTuple):
 
 
 class Cleaner:
-    """Cleans one store. One per engine: see `schedule.cleaner_of`."""
+    """Cleans one store. One per engine: see `scheduler.cleaner_of`."""
 
     def __init__(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
         self._engine = weakref.ref(engine)
@@ -88,14 +88,14 @@ class Cleaner:
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._warned: set[tuple[str, str]] = set()
         self._was_blocked = False
-        self._rests_until = 0.0
+        self._paused_until = 0.0
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""
         self._thread = background.BackgroundThread(THREAD)
-        self._is_owed = False
+        self._is_pending = False
         """Whether the space of removed records is still to be freed."""
 
     # Scheduling
@@ -107,7 +107,7 @@ class Cleaner:
 
     def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
-        if clock.monotonic() >= self._rests_until:
+        if clock.monotonic() >= self._paused_until:
             self._thread.after(0, self._run_if_any_expires)
 
     def _run_if_any_expires(self) -> None:
@@ -136,23 +136,23 @@ class Cleaner:
             with CleanerLock(engine.current_location().file, shared=False, timeout=0):
                 self._free(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
-            self._defer(LATER_SECONDS)
+            self._defer(RETRY_SECONDS)
 
     def clean_now(self) -> None:
         """Clean in this thread, after a cleaning in progress. Errors are logged."""
-        self._is_owed = True
+        self._is_pending = True
         self.catch_up()
 
     def _defer(self, seconds: float) -> None:
         """Clean later, or before the store is closed."""
-        self._is_owed = True
+        self._is_pending = True
         self.has_deferred = True
         self._thread.after(seconds, self._run_once)
 
     def catch_up(self) -> None:
         """Wait for a cleaning in progress, and run a deferred one."""
         self._thread.finish(None)
-        if self._is_owed:
+        if self._is_pending:
             self._run_once()
 
     def _run_once(self) -> None:
@@ -171,16 +171,16 @@ class Cleaner:
             log().exception("%s could not be cleaned", engine.place.path)
         finally:
             ended = clock.monotonic()
-            self._rests_until = ended + REST * (ended - started)
+            self._paused_until = ended + PAUSE_FACTOR * (ended - started)
 
     # The steps
 
     def clean(
-        self, timeout: float = DEFAULT_TIMEOUT, *, is_asked: bool = False, progress: Progress | None = None
+        self, timeout: float = DEFAULT_TIMEOUT, *, force: bool = False, progress: Progress | None = None
     ) -> CompactReport:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
-        With `is_asked`, also compact logs with few new records. Raises `StoreBusyError` if another process cleans, or
+        With `force`, also compact logs with few new records. Raises `StoreBusyError` if another process cleans, or
         reads the whole journal, until the timeout.
         """
         engine = self._engine()
@@ -188,11 +188,11 @@ class Cleaner:
             return CompactReport()
         engine.check_open()
         with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
-            self._is_owed = False
+            self._is_pending = False
             started_ms, report = clock.now_ms(), CompactReport()
             try:
                 if not engine.is_following:
-                    report = self._remove(engine, is_asked, progress)
+                    report = self._remove(engine, force, progress)
             except StoreFullError:  # free what was removed so far, which may make room for the rest
                 self._free(engine)
                 raise
@@ -207,7 +207,7 @@ class Cleaner:
         delete_rows(engine)
         space, path = free_segments(engine), engine.place.path
         if space.blocked:
-            self._defer(LATER_SECONDS)
+            self._defer(RETRY_SECONDS)
             if self._was_blocked:
                 self._warn_once(f"{path} is mapped by another process, so its disk space is freed only after that ends")
         self._was_blocked = bool(space.blocked)
@@ -223,7 +223,7 @@ class Cleaner:
             self._warned.add((text, ""))
             log().warning("%s", text)
 
-    def _remove(self, engine: Engine, is_asked: bool, progress: Progress | None) -> CompactReport:
+    def _remove(self, engine: Engine, force: bool, progress: Progress | None) -> CompactReport:
         """Run the steps that append to the journal."""
         topics, problems = list(cleanable_topics(engine)), list[str]()
         removed, old, superseded = dict[str, Mapping[int, int]](), 0, 0
@@ -241,7 +241,7 @@ class Cleaner:
             if progress is not None:
                 progress(done, len(logs))
             with self._isolated(f"topic {topic.name!r}, partition {number} is not compacted further", problems):
-                superseded += compaction.compact(engine, log_id, topic.settings, is_asked=is_asked)
+                superseded += compaction.compact(engine, log_id, topic.settings, force=force)
         if progress is not None:
             progress(len(logs), len(logs))
         return CompactReport(superseded, 0, tuple(problems), old)

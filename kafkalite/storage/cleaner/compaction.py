@@ -1,6 +1,6 @@
 """Compaction: keep only the latest record of each key, at its offset.
 
-A log is read twice. The first pass begins where the last compaction ended: `Latest` learns the offset of each key's
+A log is read twice. The first pass begins where the last compaction ended: `OffsetMap` learns the offset of each key's
 latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
 consecutive batches into one batch, the *copy*. The copy is appended at the journal's end, and replaces the batches that
 it was made of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a
@@ -15,11 +15,11 @@ transactions    Compaction ends before the first open transaction. Before that, 
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
                 the index knows what the producer sent last.
 sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
-                `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`cleaner.expired`).
+                `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`retention.expired`).
 null keys       Records without a key, from before the topic was compacted, stay.
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
-`Latest` and `compacted` do not use the disk.
+`OffsetMap` and `compacted` do not use the disk.
 
 A copy keeps the maximum timestamp of the batches that it replaces, even if that record is gone, so that the running
 maximums in later rows stay correct. Because of copies, positions in a log do not always increase with its offsets.
@@ -70,7 +70,7 @@ MAX_SPAN: Final = 2**31 - 1
 NO_COLUMNS: Final = Columns((), (), (), (), ())
 
 
-class Batch(NamedTuple):
+class LogBatch(NamedTuple):
     """A batch of a log, and its position."""
 
     row: BatchRow
@@ -81,7 +81,7 @@ class Batch(NamedTuple):
         return batch.columns(self.envelope, self.payload)
 
 
-class Latest:
+class OffsetMap:
     """The offset of each key's latest record. Batches are added in the order of their log."""
 
     def __init__(self) -> None:
@@ -92,7 +92,7 @@ class Latest:
         """Approximate memory of the keys."""
         self._undecided: dict[int, list[tuple[int, Columns]]] = {}
 
-    def add(self, one: Batch) -> None:
+    def add(self, one: LogBatch) -> None:
         envelope = one.envelope
         if envelope.is_control:
             self._decide(envelope.producer_id, control.decode(envelope, one.payload).type)
@@ -121,7 +121,7 @@ class Latest:
             else:
                 self.aborted.add(base_offset)
 
-    def decide_as(self, known: "Latest") -> None:
+    def decide_as(self, known: "OffsetMap") -> None:
         """Resolve the batches whose markers come after the added batches, using the outcomes in `known`."""
         for producer_id, batches in list(self._undecided.items()):
             self._decide(producer_id, control.ABORT if batches[0][0] in known.aborted else control.COMMIT)
@@ -148,7 +148,7 @@ def _picked(columns: Columns, kept: Sequence[bool]) -> Columns:
     )
 
 
-class Rest(NamedTuple):
+class RetainedBatch(NamedTuple):
     """The part of a batch that survives compaction."""
 
     row: BatchRow
@@ -168,16 +168,18 @@ class Rest(NamedTuple):
         return self.envelope.max_timestamp if self.envelope.is_log_append_time and self.columns.values else None
 
 
-def rest_of(one: Batch, latest: Latest, remembered: Collection[int], now_ms: int, delete_retention_ms: int) -> Rest:
+def filter_batch(
+    one: LogBatch, latest: OffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
+) -> RetainedBatch:
     """Return the part of a batch that survives compaction."""
     row, envelope, _ = one
     is_separate = envelope.base_offset in remembered
     if not envelope.count or envelope.is_control or envelope.base_offset in latest.aborted:
-        return Rest(row, envelope, NO_COLUMNS, bool(envelope.count), None, is_separate)
+        return RetainedBatch(row, envelope, NO_COLUMNS, bool(envelope.count), None, is_separate)
     try:
         columns, horizon_ms = one.columns(), None
     except CorruptRecordError:
-        return Rest(row, envelope, NO_COLUMNS, is_changed=False, horizon_ms=None, is_separate=True)
+        return RetainedBatch(row, envelope, NO_COLUMNS, is_changed=False, horizon_ms=None, is_separate=True)
     has_horizon = bool(envelope.attributes & DELETE_HORIZON)
     kept = [latest.offsets.get(key, -1) <= offset for key, offset in _keyed(columns)]
     if None in columns.values:
@@ -191,7 +193,7 @@ def rest_of(one: Batch, latest: Latest, remembered: Collection[int], now_ms: int
             horizon_ms = None
     left = _picked(columns, kept)
     is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
-    return Rest(row, envelope, left, is_changed, horizon_ms, is_separate, _size_of(left))
+    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, _size_of(left))
 
 
 def _size_of(columns: Columns) -> int:
@@ -207,7 +209,7 @@ class _Merge:
 
     log_id: int
     max_bytes: int
-    rests: list[Rest] = field(default_factory=list)
+    rests: list[RetainedBatch] = field(default_factory=list)
     size: int = 0
     count: int = 0
     latest_ms: int = index.NO_TIMESTAMP
@@ -215,7 +217,7 @@ class _Merge:
     append_time_ms: int | None = None
     """The timestamp of all records, if the topic uses LogAppendTime."""
 
-    def takes(self, rest: Rest) -> bool:
+    def accepts(self, rest: RetainedBatch) -> bool:
         """Return whether another batch can be merged with these."""
         if not self.rests:
             return True
@@ -232,7 +234,7 @@ class _Merge:
             or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
         )
 
-    def _differs(self, rest: Rest) -> bool:
+    def _differs(self, rest: RetainedBatch) -> bool:
         """Return whether append times or delete horizons differ, so that one batch cannot hold both."""
         append_time_ms = self.append_time_ms if self.count else rest.append_time_ms
         have = self.append_time_ms, self.horizon_ms
@@ -240,7 +242,7 @@ class _Merge:
             return True
         return append_time_ms is not None and append_time_ms != max(self.latest_ms, rest.envelope.max_timestamp)
 
-    def add(self, rest: Rest) -> None:
+    def add(self, rest: RetainedBatch) -> None:
         if rest.columns.values and not self.count:
             self.horizon_ms, self.append_time_ms = rest.horizon_ms, rest.append_time_ms
         self.rests.append(rest)
@@ -292,11 +294,11 @@ def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> by
     ).payload
 
 
-def compacted(log_id: int, rests: Iterable[Rest], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
+def compacted(log_id: int, rests: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
     """Yield copies for what is left of a log's batches, except for unchanged ones."""
     run = _Merge(log_id, max_bytes)
     for rest in rests:
-        if not run.takes(rest):
+        if not run.accepts(rest):
             yield from run.copies()
             run = _Merge(log_id, max_bytes)
         run.add(rest)
@@ -306,14 +308,14 @@ def compacted(log_id: int, rests: Iterable[Rest], max_bytes: int = COPY_BYTES) -
 # In a store
 
 
-def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, is_asked: bool = False) -> int:
-    """Compact a log if that is worthwhile, or `is_asked`; return how many records were removed.
+def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, force: bool = False) -> int:
+    """Compact a log if that is worthwhile, or with `force`; return how many records were removed.
 
     Raises `CorruptRecordError` at a damaged batch, and `UnsupportedError` at one whose codec is not installed, after it
     has compacted all batches before.
     """
     log = _Log(engine, log_id, settings)
-    if is_asked or log.is_due():
+    if force or log.is_due():
         while log.compact():
             pass
     return log.removed
@@ -349,13 +351,13 @@ class _Log:
         for row in self._rows():
             if row.last_offset < self._clean_end:
                 clean += row.length
-            elif not dirty and self._has_waited(row):
+            elif not dirty and self._exceeds_max_lag(row):
                 return True
             else:
                 dirty += row.length
         return dirty > 0 and dirty >= self._settings["min_cleanable_dirty_ratio"] * (dirty + clean)
 
-    def _has_waited(self, row: BatchRow) -> bool:
+    def _exceeds_max_lag(self, row: BatchRow) -> bool:
         latest_ms = parse(published.read(self._engine, self._id, row)).max_timestamp
         return latest_ms < self._now_ms - int(self._settings["max_compaction_lag_ms"])
 
@@ -371,7 +373,7 @@ class _Log:
         group: list[Copy] = []
         before, self._horizon_ms = (self._clean_end, self._horizon_ms), 0
         max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
-        for copy in compacted(self._id, self._rests(latest, end), max_bytes):
+        for copy in compacted(self._id, self._retained_batches(latest, end), max_bytes):
             if group and _is_full([*group, copy]):
                 self._replace(group)
                 group = []
@@ -380,21 +382,21 @@ class _Log:
             self._replace(group)
         self._clean_end = end
         if (end, self._horizon_ms) != before:
-            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._remember)
+            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._save_progress)
         if self._unreadable is not None and not is_full:
             raise self._unreadable
         return is_full
 
-    def _read(self, most: int) -> tuple[Latest, int]:
+    def _read(self, limit: int) -> tuple[OffsetMap, int]:
         """Return the latest records of the uncompacted part, up to a maximum offset, and where that part ends.
 
         When memory is full, it keeps reading for the markers of transactions that began before. Otherwise compaction
         would never get past a transaction that is longer than that.
         """
-        latest, end = Latest(), self._clean_end
+        latest, end = OffsetMap(), self._clean_end
         for row in self._rows(self._clean_end):
             is_full = latest.size > KEYS_BYTES
-            if row.last_offset >= most or (is_full and latest.first_undecided() is None):
+            if row.last_offset >= limit or (is_full and latest.first_undecided() is None):
                 break
             try:
                 found = self._batch(row)
@@ -407,15 +409,17 @@ class _Log:
                 end = row.last_offset + 1
         return latest, end
 
-    def _batch(self, row: BatchRow) -> Batch:
+    def _batch(self, row: BatchRow) -> LogBatch:
         view = published.read(self._engine, self._id, row)
-        return Batch(row, parse(view), view[HEADER_SIZE:])
+        return LogBatch(row, parse(view), view[HEADER_SIZE:])
 
-    def _rests(self, latest: Latest, end: int) -> Iterator[Rest]:
+    def _retained_batches(self, latest: OffsetMap, end: int) -> Iterator[RetainedBatch]:
         with self._engine.reading, self._engine.snapshot() as transaction:
             remembered = index.remembered_batches(transaction, self._id)
         for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
-            rest = rest_of(self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
+            rest = filter_batch(
+                self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"]
+            )
             if rest.is_changed:
                 self.removed += rest.envelope.count - len(rest.columns.values)
             if rest.horizon_ms is not None:
@@ -425,7 +429,7 @@ class _Log:
     def _replace(self, group: Sequence[Copy]) -> None:
         self._engine.commit(Relocation(group), waits=False)
 
-    def _remember(self) -> None:
+    def _save_progress(self) -> None:
         self._engine.index.write(index.set_cleaned, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
 
 

@@ -11,8 +11,8 @@ import lmdb
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
-from kafkalite.storage.index.key_index import Builder
-from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.index.key_index import KeyIndexBuilder
+from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.system.locks import CleanerLock
 
 
@@ -31,7 +31,7 @@ def build(
         if engine.current(topic).settings["key_index"]:  # another process was faster
             return
         delete_stale(engine)
-        builder = Builder(engine.journal, topic.log_ids, partition_of)
+        builder = KeyIndexBuilder(engine.journal, topic.log_ids, partition_of)
         while engine.locks.write.holding(DEFAULT_TIMEOUT, builder.step, engine.index):
             pass
         switch_on(builder.finish)
@@ -40,7 +40,7 @@ def build(
 def delete_stale(engine: Engine) -> None:
     """Delete rows without effect. A key may get a record meanwhile, so each row is checked again under WRITE."""
     with engine.reading, engine.snapshot() as transaction:
-        removed = Removed(transaction)
+        removed = StaleRows(transaction)
 
     def delete(transaction: lmdb.Transaction) -> None:
         for key in keys:

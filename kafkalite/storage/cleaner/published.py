@@ -34,7 +34,7 @@ def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
     """Yield the published batches of a log, from its start or a later offset on."""
     for count in _counts():
         with engine.reading, engine.snapshot() as transaction:
-            published = engine.index.seen(transaction).published
+            published = engine.index.visible_positions(transaction).published
             start = max(offset, index.log_bounds(transaction, log_id)[0])
             found = list(islice(index.batches(transaction, log_id, start), count))
         yield from (row for row in found if row.position < published or row.is_copy)
@@ -48,7 +48,7 @@ def backward(engine: Engine, log_id: int) -> Iterator[BatchRow]:
     before = index.OFFSET_MAX
     for count in _counts():
         with engine.reading, engine.snapshot() as transaction:
-            published = engine.index.seen(transaction).published
+            published = engine.index.visible_positions(transaction).published
             start, _ = index.log_bounds(transaction, log_id)
             found = list(islice(index.batches_backward(transaction, log_id, before), count))
         yield from (row for row in found if (row.position < published or row.is_copy) and row.last_offset >= start)

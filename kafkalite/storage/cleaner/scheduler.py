@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kafkalite.errors import ClosedError, KafkaliteError
-from kafkalite.log import Guard
+from kafkalite.log import FailureGuard
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -44,7 +44,7 @@ class CleanerScheduler:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = Guard(f"starting to clean {engine.place.path}")
+        self._guard = FailureGuard(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
         self._expire_groups: Callable[[Engine], object] | None = None
         """None until the scheduler is started."""

@@ -39,7 +39,7 @@ from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
-from kafkalite.storage.index.stale_rows import TABLES, Removed
+from kafkalite.storage.index.stale_rows import TABLES, StaleRows
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.frame import ALIGNMENT
 from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
@@ -55,14 +55,14 @@ BYTES_PER_COMMIT: Final = 256 * 1024
 """Bytes that one commit copies or rewrites."""
 NEGLIGIBLE_RATIO: Final = 1 / 16
 """A segment with a smaller live fraction is always worth moving."""
-GAIN: Final = 4
+MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
 USERS_BATCHES: Final = index.LOG_KEY.pack(index.BATCH, FIRST_USER_LOG)
 _PLACE: Final = Struct(">III")
 """The beginning of a batch's row: segment, byte, length."""
 
 
-class Usage(NamedTuple):
+class SegmentUsage(NamedTuple):
     """The segments that could be freed, and their live data."""
 
     sizes: Mapping[int, int]
@@ -72,7 +72,7 @@ class Usage(NamedTuple):
     """For each internal log, the segments with batches of it."""
 
 
-class Freed(NamedTuple):
+class FreedSpace(NamedTuple):
     """What became of the space of the segments without live batches, in bytes."""
 
     freed: int = 0
@@ -104,17 +104,17 @@ def worth_moving(sizes: Mapping[int, int], live: Mapping[int, int], min_live_rat
     return chosen
 
 
-def worth_rewriting(usage: Usage, states: Mapping[int, int]) -> set[int]:
+def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
     """Return the internal logs to rewrite, so that segments become free that only they keep in use.
 
-    `states` has the size of each log after a rewrite. The gain must be worth it: see `GAIN`.
+    `states` has the size of each log after a rewrite. The gain must be worth it: see `MIN_GAIN_FACTOR`.
     """
     kept_alive = {
         log_id: set(segments) & (usage.sizes.keys() - usage.live.keys()) for log_id, segments in usage.internal.items()
     }
     logs = {log_id for log_id, segments in kept_alive.items() if segments}
     gain = sum(usage.sizes[number] for number in set[int]().union(*kept_alive.values()))
-    return logs if gain >= GAIN * sum(states[log_id] for log_id in logs) else set()
+    return logs if gain >= MIN_GAIN_FACTOR * sum(states[log_id] for log_id in logs) else set()
 
 
 # Rows
@@ -123,7 +123,7 @@ def worth_rewriting(usage: Usage, states: Mapping[int, int]) -> set[int]:
 def delete_rows(engine: Engine) -> None:
     """Delete the rows of batches that were removed."""
     with engine.reading, engine.snapshot() as transaction:
-        removed = Removed(transaction)
+        removed = StaleRows(transaction)
     for table in TABLES:
         log_id: int | None = 0
         while log_id is not None:
@@ -154,11 +154,11 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 # Segments
 
 
-def free_segments(engine: Engine) -> Freed:
+def free_segments(engine: Engine) -> FreedSpace:
     """Free the segments without live batches, after moving live batches out of others."""
     usage = _usage(engine)
     if not usage.sizes:
-        return Freed()
+        return FreedSpace()
     live, rewritten = dict(usage.live), set[int]()
     if not engine.is_following:
         for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
@@ -175,12 +175,12 @@ def free_segments(engine: Engine) -> Freed:
         engine.current_location(), engine.journal.store_id, {one: usage.sizes[one] for one in dead}
     )
     if not dead:
-        return Freed()
+        return FreedSpace()
     engine.flush()  # makes the copies durable
     return _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
 
 
-def _usage(engine: Engine) -> Usage:
+def _usage(engine: Engine) -> SegmentUsage:
     """Compute the usage from the rows of all batches."""
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
@@ -201,7 +201,7 @@ def _usage(engine: Engine) -> Usage:
                     of_internal.setdefault(int.from_bytes(key[1:5]), set()).add(number)
                 else:
                     live[number] = live.get(number, 0) + (length + FRAME_HEADER_SIZE + ALIGNMENT - 1 & -ALIGNMENT)
-    return Usage(sizes, live, of_internal)
+    return SegmentUsage(sizes, live, of_internal)
 
 
 # Relocation
@@ -293,7 +293,7 @@ class _Chunk:
 # Freeing
 
 
-def _free(engine: Engine, dead: Mapping[int, int]) -> Freed:
+def _free(engine: Engine, dead: Mapping[int, int]) -> FreedSpace:
     """Free segments, given with their sizes; see the module."""
     journal = engine.journal
     with engine.reading, engine.snapshot() as transaction:
@@ -317,7 +317,7 @@ def _free(engine: Engine, dead: Mapping[int, int]) -> Freed:
     if first.predecessor:
         journal.segments.remove_before(min([first.number, *blocked]))
     _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in dead if number not in blocked])
-    return Freed(sum(dead.values()) - sum(blocked.values()) - kept, sum(blocked.values()), kept)
+    return FreedSpace(sum(dead.values()) - sum(blocked.values()) - kept, sum(blocked.values()), kept)
 
 
 class _Link(NamedTuple):

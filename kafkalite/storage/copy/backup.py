@@ -54,10 +54,10 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.journal.superblock import State, Superblock
-from kafkalite.storage.recovery import End
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk, permissions
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 from kafkalite.system.locks import CleanerLock
 
 CHUNK_BYTES: Final = 16 << 20
@@ -81,7 +81,7 @@ class BackupReport(NamedTuple):
     bytes: int
 
 
-class Part(NamedTuple):
+class SegmentToCopy(NamedTuple):
     """A segment to copy: its header, and the byte at which its frames end."""
 
     header: Header
@@ -107,7 +107,7 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
                 now = superblock_of(engine)
                 report = _copy_journal(engine, staging, now.store_id, positions, progress or _ignore_progress)
             _seal(staging, now, positions)
-            permissions.correct(staging.directory, access)
+            permissions.apply_access(staging.directory, access)
             rename_into_place(staging, place)
     return report._replace(path=place.path)
 
@@ -150,7 +150,7 @@ def _refuse_existing(place: Place) -> None:
 
 
 @contextlib.contextmanager
-def staging_for(place: Place, access: Access | None) -> Iterator[Place]:
+def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
     directory = place.path.with_name(place.path.name + UNFINISHED)
     fd = _claim(directory, place)
@@ -158,7 +158,7 @@ def staging_for(place: Place, access: Access | None) -> Iterator[Place]:
     try:
         _clear(directory)
         if access is not None:
-            permissions.correct(directory, access)
+            permissions.apply_access(directory, access)
         name = STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"
         staging = place_at(directory / name, is_directory=place.is_directory)
         disk.make_directory(staging.directory)
@@ -248,7 +248,7 @@ def _copy_index(engine: Engine, staging: Place) -> Positions:
     fd = disk.open_file(staging.index, write=True, create=True)
     try:
         with engine.reading, engine.snapshot() as transaction:
-            positions = engine.index.seen(transaction)
+            positions = engine.index.visible_positions(transaction)
             disk.step("copy index")
             engine.index.env.copyfd(fd, compact=True, txn=transaction)
     except lmdb.Error as error:
@@ -297,7 +297,7 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
         identity = disk.path_identity(staging.index)
         assert identity is not None, "the index was written above"
         sealed = source._replace(
-            state=State.SEALED, boot_id=disk.boot_id(), device=device, pid_namespace=disk.pid_namespace(),
+            state=SuperblockState.SEALED, boot_id=disk.boot_id(), device=device, pid_namespace=disk.pid_namespace(),
             journal_inode=inode, index_inode=identity[1], index_schema=index.SCHEMA, tail=tail,
             tail_chain=positions.chain, index_size=disk.path_size(staging.index), copy=0, epoch=0,
         )  # fmt: skip
@@ -331,7 +331,7 @@ def _copy_journal(
     return BackupReport(staging.path, len(parts), total)
 
 
-def parts_of(source: Journal, positions: Positions) -> list[Part]:
+def parts_of(source: Journal, positions: Positions) -> list[SegmentToCopy]:
     """Return the journal's segments, oldest first. Anything after a part's end was truncated by a recovery, or was
     appended later. If a segment's frames were removed, its part is the header alone.
     """
@@ -340,11 +340,11 @@ def parts_of(source: Journal, positions: Positions) -> list[Part]:
     for header, following in pairwise(headers):
         end, chain = following.predecessor, following.predecessor_chain
         is_removed = source.mark(header, end, chain) != segment.IN_USE
-        parts.append(Part(header, segment.HEADER_SIZE if is_removed else segment.byte_of(end), is_removed))
-    return [*parts, Part(headers[-1], segment.byte_of(positions.tail))]
+        parts.append(SegmentToCopy(header, segment.HEADER_SIZE if is_removed else segment.byte_of(end), is_removed))
+    return [*parts, SegmentToCopy(headers[-1], segment.byte_of(positions.tail))]
 
 
-def _layout(place: Place, parts: Sequence[Part]) -> Iterator[tuple[Path, int]]:
+def _layout(place: Place, parts: Sequence[SegmentToCopy]) -> Iterator[tuple[Path, int]]:
     """For each part, its file and the byte at which it starts there."""
     at = superblock.SIZE
     for part in parts:
@@ -365,7 +365,7 @@ class _Copier:
         self._done = 0
         progress(0, total)
 
-    def segment(self, part: Part, path: Path, at: int, *, ends_journal: bool, is_filled: bool) -> None:
+    def segment(self, part: SegmentToCopy, path: Path, at: int, *, ends_journal: bool, is_filled: bool) -> None:
         """Copy one segment to `path` at byte `at`, and flush it. The rest of the last segment is filled with zeros,
         because the store will append to it. The rest of an earlier segment is a hole.
         """
@@ -381,7 +381,7 @@ class _Copier:
         finally:
             disk.close(fd)
 
-    def _bytes(self, part: Part, target: int, at: int) -> None:
+    def _bytes(self, part: SegmentToCopy, target: int, at: int) -> None:
         number = part.header.number
         try:
             fd, start, _held = self._source.segments.open(number, write=False)
@@ -408,11 +408,11 @@ def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
         first = next(copy.search(positions.durable), None)
         if first is None or first.position != positions.durable:
             return False
-        at, goal = End(first.position, first.previous), End(positions.tail, positions.chain)
+        at, goal = JournalEnd(first.position, first.previous), JournalEnd(positions.tail, positions.chain)
         while True:
             kind = frame.BATCH
             for found in copy.frames(*at):
-                at, kind = End(found.end, found.chain), found.kind
+                at, kind = JournalEnd(found.end, found.chain), found.kind
                 if at == goal:
                     return True
             if kind != frame.END:
@@ -420,7 +420,7 @@ def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
             following = copy.header(segment.number_of(at.position) + 1)
             if (following.predecessor, following.predecessor_chain) != at:
                 return False
-            at = End(following.start, following.checksum)
+            at = JournalEnd(following.start, following.checksum)
             if at == goal:
                 return True
     except CorruptRecordError:

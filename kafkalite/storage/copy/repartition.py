@@ -58,7 +58,7 @@ from kafkalite.model import Progress
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published, segment_space
-from kafkalite.storage.commit import OwnWrite
+from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import key_index
 from kafkalite.storage.index.index import BatchRow
@@ -134,9 +134,9 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
             _build_key_index(engine, new)
             for rows in _scheduled(engine, old):
                 copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
-                engine.commit(OwnWrite(delayed.appends_of(copies)))
+                engine.commit(InternalWrite(delayed.appends_of(copies)))
             switch = [*_column_types(engine, old, new, sql), Append(CATALOG_LOG, catalog.batch_of([fact]))]
-            engine.commit(OwnWrite(decide=lambda snapshot: [*groups.move(snapshot, new), *switch]))
+            engine.commit(InternalWrite(decide=lambda snapshot: [*groups.move(snapshot, new), *switch]))
             engine.flush()
         finally:
             _free_space(engine)
@@ -146,18 +146,18 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
 def _exclusive(place: Place) -> Iterator[Engine]:
     """Provide an engine without a cleaner or a delay timer, on a store that no other process or thread can open."""
     repair.check_is_store(place)
-    with repair.alone(place):  # its error names the processes
+    with repair.exclusive_access(place):  # its error names the processes
         pass
     engine = Engine(place, opening.open_store(place, create=False, read_only=False))
     with contextlib.closing(engine):
-        if engine.replica[0]:
+        if engine.replica.id:
             raise UnsupportedError(
                 f"{place.path} is a replica, and cannot be repartitioned: on the running cluster, create a topic with "
                 "the new number of partitions, and copy the records into it with a consumer and a producer"
             )
         engine.locks.recover.take(DEFAULT_TIMEOUT)  # whoever opens the store waits for it
         try:
-            if not engine.locks.open.try_alone():
+            if not engine.locks.open.try_exclusive():
                 raise StoreBusyError(f"{place.path} was just opened by another process: close it there, then try again")
             engine.locks.open.share()
             engine.flush()  # publishes what a killed process has left
@@ -266,7 +266,7 @@ class _Source:
         if markers is None or markers.count > MAX_MARKERS or not markers.start <= header.base_offset < markers.end:
             markers = self._markers = Markers(header)
         rows = published.forward(self._engine, self._log_id, markers.end)
-        while (is_committed := markers.verdict(header)) is None:
+        while (is_committed := markers.is_committed(header)) is None:
             if (row := next(rows, None)) is None:
                 raise _open_transaction(self._topic, f"producer {header.producer_id}")
             markers.add(row.last_offset, published.read(self._engine, self._log_id, row))
@@ -294,7 +294,7 @@ def _reserve(engine: Engine, old: TopicState, partitions: int, start: int) -> tu
     """Reserve logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
     first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
-    engine.commit(OwnWrite([Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]))
+    engine.commit(InternalWrite([Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]))
     added_start = start if partitions < old.partition_count else old.added_start_offset
     fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides, added_start=added_start)
     return TopicState(old.name, fact[1], -1), fact
@@ -344,7 +344,7 @@ class _Target:
             for partition, batches in self._batches.items()
             for one in batches
         ]
-        self._engine.commit(OwnWrite(appends))
+        self._engine.commit(InternalWrite(appends))
         self._batches.clear()
         self.size = 0
 
@@ -365,7 +365,7 @@ def _copy_records(target: _Target, sources: Sequence[_Source], progress: Progres
 
 def _build_key_index(engine: Engine, topic: TopicState) -> None:
     if topic.settings["key_index"]:
-        builder = key_index.Builder(engine.journal, topic.log_ids)
+        builder = key_index.KeyIndexBuilder(engine.journal, topic.log_ids)
         while engine.locks.write.holding(DEFAULT_TIMEOUT, builder.step, engine.index):
             pass
 

@@ -23,8 +23,8 @@ from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.journal.superblock import State, Superblock
-from kafkalite.storage.recovery import End
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.storage.repair.check import check_open_store
 from kafkalite.system import disk
 
@@ -32,25 +32,25 @@ Piece = tuple[int, bytes]
 """A position, and a segment's header or whole commits that begin there."""
 
 
-class Span(NamedTuple):
+class JournalSpan(NamedTuple):
     """Commits within one segment. `header` has the segment's header if the receiver needs it."""
 
     header: bytes
-    start: End
-    end: End
+    start: JournalEnd
+    end: JournalEnd
 
     @property
     def size(self) -> int:
         return len(self.header) + self.end.position - self.start.position
 
 
-def durable_end(engine: Engine) -> End:
+def durable_end(engine: Engine) -> JournalEnd:
     """Return the journal's end, once everything before it is durable and published. Flushes if necessary."""
     engine.check_open()
     now = engine.positions()
     if min(now.durable, now.published) < now.tail:
         engine.flush()
-    return End(now.tail, now.chain)
+    return JournalEnd(now.tail, now.chain)
 
 
 def used_bytes(engine: Engine) -> int:
@@ -59,19 +59,19 @@ def used_bytes(engine: Engine) -> int:
         return sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS))
 
 
-def all_spans(journal: Journal, end: End) -> list[Span]:
+def all_spans(journal: Journal, end: JournalEnd) -> list[JournalSpan]:
     """Return the whole journal, under CLEANER. Of a segment whose frames were removed, only the header is needed."""
     headers = recovery.whole_path(journal, end.position).headers
-    ends = [*(End(header.predecessor, header.predecessor_chain) for header in headers[1:]), end]
+    ends = [*(JournalEnd(header.predecessor, header.predecessor_chain) for header in headers[1:]), end]
     return [
-        Span(journal.read(segment.position_of(header.number, 0), segment.HEADER_SIZE), last, last)
+        JournalSpan(journal.read(segment.position_of(header.number, 0), segment.HEADER_SIZE), last, last)
         if journal.mark(header, *last)
-        else Span(header.encode(), End(header.start, header.checksum), last)
+        else JournalSpan(header.encode(), JournalEnd(header.start, header.checksum), last)
         for header, last in zip(headers, ends, strict=True)
     ]
 
 
-def spans_between(journal: Journal, start: End, end: End) -> list[Span]:
+def spans_between(journal: Journal, start: JournalEnd, end: JournalEnd) -> list[JournalSpan]:
     """Return the journal from `start` on; raises `CorruptRecordError` unless it continues from there.
 
     It follows the headers backward, because a single file keeps the headers of rolls that a recovery has discarded.
@@ -79,16 +79,16 @@ def spans_between(journal: Journal, start: End, end: End) -> list[Span]:
     spans = []
     while segment.number_of(end.position) > segment.number_of(start.position):
         header = journal.header(segment.number_of(end.position))
-        spans.append(Span(header.encode(), End(header.start, header.checksum), end))
-        end = End(header.predecessor, header.predecessor_chain)
+        spans.append(JournalSpan(header.encode(), JournalEnd(header.start, header.checksum), end))
+        end = JournalEnd(header.predecessor, header.predecessor_chain)
     if end != start:
         if end.position <= start.position or next(journal.frames(*start), None) is None:
             raise CorruptRecordError(f"the journal does not continue from {start.position:#x}")
-        spans.append(Span(b"", start, end))
+        spans.append(JournalSpan(b"", start, end))
     return spans[::-1]
 
 
-def lacks(journal: Journal, point: End, era: int, end: End) -> bool:
+def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd) -> bool:
     """Return whether the journal up to `end` is known to lack the commits up to `point`, which are of at most `era`.
 
     It is not known if their segment was freed or is damaged, or if a vacuum or repair has rewritten the journal since.
@@ -105,7 +105,9 @@ def lacks(journal: Journal, point: End, era: int, end: End) -> bool:
     return False
 
 
-def take(journal: Journal, spans: Sequence[Span], room: int) -> tuple[list[Piece], End, list[Span]]:
+def read_pieces(
+    journal: Journal, spans: Sequence[JournalSpan], room: int
+) -> tuple[list[Piece], JournalEnd, list[JournalSpan]]:
     """Read about `room` bytes of whole commits. Return them, their end, and the remaining spans.
 
     Every frame is verified. Raises `CorruptRecordError`.
@@ -124,16 +126,16 @@ def take(journal: Journal, spans: Sequence[Span], room: int) -> tuple[list[Piece
         room -= span.size
         if room <= 0:
             break
-    return pieces, end, [*([Span(b"", end, span.end)] if end != span.end else []), *spans[count:]]
+    return pieces, end, [*([JournalSpan(b"", end, span.end)] if end != span.end else []), *spans[count:]]
 
 
-def _verified_end(journal: Journal, span: Span, room: int) -> End:
+def _verified_end(journal: Journal, span: JournalSpan, room: int) -> JournalEnd:
     """Verify a span's frames up to its end, or to the first end of a commit after `room` bytes; return that end."""
     end = span.start
     if end == span.end:
         return end
     for found in journal.frames(*span.start):
-        end = End(found.end, found.chain)
+        end = JournalEnd(found.end, found.chain)
         if end == span.end or (found.is_commit and end.position - span.start.position >= room):
             return end
     raise CorruptRecordError(
@@ -145,19 +147,19 @@ def _verified_end(journal: Journal, span: Span, room: int) -> End:
 
 
 @contextlib.contextmanager
-def building(path: str | Path) -> Iterator["Builder"]:
-    """Provide a builder next to `path`, which must not exist. The store gets its name only in `Builder.finish`."""
+def building(path: str | Path) -> Iterator["StoreBuilder"]:
+    """Provide a builder next to `path`, which must not exist. The store gets its name only in `StoreBuilder.finish`."""
     place = locate(path)
     if place.path.exists():
         raise StoreExistsError(
             f"{place.path} exists, and a restore never overwrites anything: choose another path, or move it away"
         )
     disk.make_directory(place.path.parent)
-    with backup.staging_for(place, None) as staging, contextlib.closing(Builder(staging, place)) as builder:
+    with backup.staging_for(place, None) as staging, contextlib.closing(StoreBuilder(staging, place)) as builder:
         yield builder
 
 
-class Builder:
+class StoreBuilder:
     """Writes the pieces of a journal, in order. Whatever no piece covers is a hole."""
 
     def __init__(self, staging: Place, place: Place) -> None:
@@ -201,7 +203,7 @@ class Builder:
         self._fd = disk.open_file(path, write=True, create=True)  # private: the original's mode is not known
         return self._fd
 
-    def finish(self, end: End, era: int, progress: Progress | None) -> int:
+    def finish(self, end: JournalEnd, era: int, progress: Progress | None) -> int:
         """Derive the index, check the store, and rename it into place; return the number of its records.
 
         The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.
@@ -210,7 +212,7 @@ class Builder:
             raise CorruptRecordError("the backup's snapshot has no segment")
         first = self._headers[0]
         sealed = Superblock(
-            State.SEALED, 0, first.store_id, opening.NO_BOOT_ID, 0, 0, 0, 0, 0, era, first.number, *end, 0
+            SuperblockState.SEALED, 0, first.store_id, opening.NO_BOOT_ID, 0, 0, 0, 0, 0, era, first.number, *end, 0
         )
         with disk.translated(f"cannot restore {self._place.path}"):
             fd = self._open(self._staging.file)

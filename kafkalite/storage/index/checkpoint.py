@@ -56,9 +56,9 @@ def is_due(environment: Index, place: Place) -> bool:
     """
     last = _last_tail(place)
     ends_in = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last))
-    behind = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last) + 1)
+    following = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last) + 1)
     with environment.reading, environment.snapshot() as transaction:
-        rows = index.rows(transaction, index.SEGMENTS, behind)
+        rows = index.rows(transaction, index.SEGMENTS, following)
         growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
         is_lost = last > 0 and index.get(transaction, ends_in) is None
         least = max(MIN_GROWTH, environment.map.used_bytes())

@@ -33,7 +33,7 @@ from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log
 from kafkalite.system import disk, lifecycle
-from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 HEADER_SIZE: Final = 96
 NAME_FIELDS: Final = slice(8, 40), slice(64, 96)
@@ -83,7 +83,7 @@ class _Environment:
             self._header = self._resources.enter_context(disk.map_shared(fd, HEADER_SIZE))
             self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
             holder = self._resources.enter_context(memoryview(self._header)[HOLDER_FIELD].cast("I"))
-            self._readers = Lock(
+            self._readers = ProcessLock(
                 "index's reader",
                 disk.lock_call(fd, FIRST_BYTE),
                 disk.unlock_call(fd, FIRST_BYTE),
@@ -142,6 +142,6 @@ class _Environment:
 
     def close(self) -> None:
         """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
-        self._readers = Lock("closed")
+        self._readers = ProcessLock("closed")
         self._resources.close()
         self._file = None

@@ -8,14 +8,14 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  maximum timestamp of what was removed (8)
     2 topics       name                          msgpack map: the topic's state, as its record in log 0 says
     3 segments     number (8)                    size (8), era (4)
-    4 catalog    name of a fact                msgpack: `store` (settings), `next_log` (first log id not allocated)
+    4 catalog      name of a fact                msgpack: `store` (settings), `next_log` (first log id not allocated)
     5 batches      log id (4), last offset (8)   position (8), batch length (4), running maximum timestamp (8):
                                                  the offset index, one row a batch; one byte more (1) when it is the
-                                                 cleaner's copy (`removal`)
+                                                 cleaner's copy (`compaction`)
     6 producers    log id (4), producer id (8)   the fixed fields of `ProducerState` (20), then base and last sequence
                                                  (4 each) and base offset (8) of the last five batches, oldest first
     7 positions    (nothing)                     `Positions`: where the journal ends; volatile. The shared page
-                                                 has later flushes (`Index.seen`)
+                                                 has later flushes (`Index.visible_positions`)
     8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 4
     9 locks        record key                    locks of share groups (`share_groups.state`); volatile, not derived
    10 clean        log id (4)                    `Cleaned`: how far a log was compacted; volatile, not derived
@@ -29,7 +29,7 @@ of a log is the last row of its batches, not a row of its own. The running maxim
 log, so a time is found by bisecting offsets: there is no table of times.
 
 Rows of batches before their log's start, and of logs that belong to no topic anymore, have no effect. The cleaner
-deletes them a few at a time (`removal`).
+deletes them a few at a time (`stale_rows`).
 
 LMDB has no checksums. So a reader checks each row against the frame that it names, and an index that is not trusted is
 deleted unopened.
@@ -161,7 +161,7 @@ class BatchRow(NamedTuple):
         return row + COPY if self.is_copy else row
 
 
-class Reader(NamedTuple):
+class ReadTransaction(NamedTuple):
     """A read transaction: its process, and the last write transaction that it sees."""
 
     pid: int
@@ -209,7 +209,7 @@ class Index:
                 return
             try:
                 with contextlib.suppress(StoreFailedError), self.snapshot() as transaction:
-                    self._last = self.seen(transaction) if transaction.get(POSITIONS) else None
+                    self._last = self.visible_positions(transaction) if transaction.get(POSITIONS) else None
             finally:
                 self.is_closed = True
                 self.map.close()
@@ -253,13 +253,13 @@ class Index:
     def positions(self) -> Positions:
         """Return the journal's positions; raises `ClosedError`."""
         with self.reading, self.snapshot() as transaction:
-            return self.seen(transaction)
+            return self.visible_positions(transaction)
 
     def attach(self, page: SharedPage) -> None:
         """Set the shared page, which has the flushed position."""
         self._page = page
 
-    def seen(self, transaction: lmdb.Transaction) -> Positions:
+    def visible_positions(self, transaction: lmdb.Transaction) -> Positions:
         """Return the journal's positions for readers: they include flushes that the index does not have yet."""
         positions = read_positions(transaction)
         if self._page is None:
@@ -322,12 +322,12 @@ class Index:
             count: int = transaction.stat()["entries"]
             return count
 
-    def _readers(self) -> list[Reader]:
+    def _readers(self) -> list[ReadTransaction]:
         """Return the read transactions of all processes."""
         rows = [line.split() for line in self.env.readers().splitlines()[1:]]
-        return [Reader(int(pid), int(number)) for pid, _, number in rows if number != "-"]
+        return [ReadTransaction(int(pid), int(number)) for pid, _, number in rows if number != "-"]
 
-    def check_readers(self, number: int) -> Reader | None:
+    def check_readers(self, number: int) -> ReadTransaction | None:
         """Check the readers every `READER_CHECK_INTERVAL` transactions; `number` is the last transaction. Under WRITE.
 
         LMDB cannot reuse a page that a reader may still see. So this removes dead readers. It returns a reader whose
@@ -341,11 +341,11 @@ class Index:
             return None
         return next((reader for reader in self.old_readers(number) if disk.is_stopped(reader.pid)), None)
 
-    def old_readers(self, number: int) -> list[Reader]:
+    def old_readers(self, number: int) -> list[ReadTransaction]:
         """Return the readers that have kept pages from reuse for long, as of transaction `number`. Under WRITE."""
         return [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
 
-    def wait_for_reader(self, reader: Reader, timeout: float | None) -> None:
+    def wait_for_reader(self, reader: ReadTransaction, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
         deadline = Deadline(timeout)
         problem = (
@@ -353,7 +353,7 @@ class Index:
             f"space and has grown by {MAX_HELD_BYTES >> 20} MiB: resume or terminate that process "
             f"(kill -CONT {reader.pid})"
         )
-        is_told = False
+        has_warned = False
         while True:
             with self.reading:
                 if self.is_closed:
@@ -363,9 +363,9 @@ class Index:
                     return
             if deadline.passed():
                 raise StoreBusyError(problem)
-            if not is_told:
+            if not has_warned:
                 log().warning("%s; appends wait for it", problem)
-                is_told = True
+                has_warned = True
             clock.sleep(min(READER_PAUSE, deadline.left()))
 
     def _closed(self) -> ClosedError:

@@ -20,7 +20,7 @@ from kafkalite.config import MIB
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.index.environment import open_environment
 from kafkalite.system import disk
-from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
 """The size of a new index's map."""
@@ -39,7 +39,7 @@ class IndexMap:
     def __init__(self, path: Path, *, read_only: bool, create: bool) -> None:
         self._path = path
         self._file: disk.OpenFile | None = None
-        self._lock = Lock("index's resize")
+        self._lock = ProcessLock("index's resize")
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
         if read_only or (create and disk.path_identity(path)):  # LMDB itself would open whatever has this name
@@ -49,7 +49,7 @@ class IndexMap:
         if not (read_only or create):
             self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
-            self._lock = Lock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
+            self._lock = ProcessLock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
         try:
             self.env = self._lock.holding(LOCK_TIMEOUT, self._open, read_only, create)
         except BaseException:

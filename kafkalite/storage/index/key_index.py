@@ -9,7 +9,7 @@ writes the row of its key.
 The digest is BLAKE2b with 256 bits, which has no known collisions, so none are handled.
 
 A row has no effect when its record was removed, when its record is a tombstone, or when the topic has no key index
-(any more). The cleaner deletes such rows (`removal`).
+(any more). The cleaner deletes such rows (`cleaner.key_rows`).
 """
 
 import contextlib
@@ -37,7 +37,7 @@ MAX_KEY_BYTES: Final = 255
 DIGEST_SIZE: Final = 32
 ROW: Final = Struct(">q")
 WRITE_SECONDS: Final = 0.005
-"""Time that one step of `Builder` may block appends; each step indexes at least one batch."""
+"""Time that one step of `KeyIndexBuilder` may block appends; each step indexes at least one batch."""
 
 _pack = ROW.pack
 
@@ -87,7 +87,7 @@ def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
     return offset if offset >= index.log_bounds(transaction, log_id)[0] else NO_RECORD
 
 
-class Builder:
+class KeyIndexBuilder:
     """Writes the rows of logs that have none yet, a few batches in each transaction.
 
     With `partition_of`, raises `TopicSettingsError` for a key in a partition that it does not belong to: a lookup
@@ -171,7 +171,7 @@ def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> 
     """
     target.write(_delete_others, starts)
     with target.reading, target.snapshot() as transaction:
-        builder = Builder(journal, sorted(log_ids(transaction)), starts=starts)
+        builder = KeyIndexBuilder(journal, sorted(log_ids(transaction)), starts=starts)
     while builder.step(target):
         pass
 
@@ -181,11 +181,11 @@ def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None
     log_id = index.next_log(transaction, index.KEYS, 0)
     while log_id is not None:
         if log_id not in kept:
-            forget(transaction, log_id)
+            delete_log_rows(transaction, log_id)
         log_id = index.next_log(transaction, index.KEYS, log_id + 1)
 
 
-def forget(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = bool) -> None:
+def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = bool) -> None:
     """Delete all rows of a log."""
     log, cursor = row_key(log_id, b""), transaction.cursor()
     cursor.set_range(log)

@@ -13,7 +13,7 @@ SEQUENCE_LIMIT: Final = 2**31
 _new = tuple.__new__
 
 
-def known_batch(state: ProducerState | None, batch: SealedBatch) -> int | None:
+def duplicate_offset(state: ProducerState | None, batch: SealedBatch) -> int | None:
     """Return the base offset of a batch that was appended before, or None for the next one in sequence (KIP-98).
 
     An unknown producer may begin with any sequence: it may have been idle for a long time. Raises

@@ -1,4 +1,4 @@
-"""Removal: which rows of the index have no effect anymore.
+"""Stale rows: which rows of the index have no effect anymore.
 
 A removal is a record of log 0: it raises a log's start, or deletes a topic. It takes effect immediately. The cleaner
 deletes the index rows of the removed batches later, a few at a time, so no append waits for long. What is removed stays
@@ -42,7 +42,7 @@ class _Logs:
         return at >= 0 and log_id < self._ends[at]
 
 
-class Removed:
+class StaleRows:
     """Determines which rows have an effect, as of one moment of the index."""
 
     def __init__(self, transaction: lmdb.Transaction) -> None:

@@ -7,7 +7,7 @@ A frame starts at a multiple of 8 bytes and holds a record batch, or nothing. Bi
      4     1  kind        1 BATCH: a record batch of a log follows; 2 END: the segment ends here, on purpose
      5     1  flags       1 COMMIT: last frame of its commit; 2 RELOCATED: the cleaner's copy; 128 MUST UNDERSTAND
      6     2  zero
-     8     4  log id      the internal logs are 0 to 3, users' partitions begin at 16
+     8     4  log id      the internal logs are 0 to 4, users' partitions begin at 16
     12     4  length      bytes of the batch, without the padding to the next multiple of 8
     16     8  durable     position up to which the journal was known to be on disk when this was written
     24     8  previous    chain of the frame before, or of the segment's header

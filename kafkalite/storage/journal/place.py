@@ -18,7 +18,7 @@ from kafkalite.config import without_login
 from kafkalite.errors import ConfigError
 from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 
 SUPERBLOCK_NAME: Final = "superblock"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
@@ -77,7 +77,7 @@ class Place(NamedTuple):
         """The name of a single file after a vacuum has replaced it, until it is removed."""
         return Path(f"{self.path}.replaced")
 
-    def access(self) -> Access:
+    def access(self) -> FileAccess:
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:
             return disk.access_of(self.file)
@@ -89,7 +89,7 @@ class Place(NamedTuple):
                 directory, disk.access_of(min(self.path.iterdir(), default=self.path))
             )
 
-    def correct_access(self, access: Access) -> None:
+    def correct_access(self, access: FileAccess) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
         files = [self.index, self.index_lock, self.checkpoint, self.run, *self.upload_states()]
         if self.is_directory:
@@ -98,7 +98,7 @@ class Place(NamedTuple):
             if (own.mode ^ access.mode) & 0o066 or own[1:] != access[1:]:  # a read-only one stays read-only
                 files.append(self.file)
         for path in files:
-            permissions.correct(path, access)
+            permissions.apply_access(path, access)
 
     def segments(self, store_id: bytes | None) -> Segments:
         """Return the segments of the store with this id, or of any store when the id is None. The store's file must

@@ -23,8 +23,8 @@ from typing import Final
 from kafkalite.errors import KafkaliteError, StorePermissionError
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.system import disk
-from kafkalite.system.access import Access
-from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.access import FileAccess
+from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 TIMEOUT: Final = 60.0
 
@@ -52,7 +52,7 @@ def finish(place: Place) -> bool:
     try:
         with disk.translated(f"cannot finish the replacement of {place.path}"), _intent(place, create=False) as is_left:
             if is_left:
-                _settle(place)
+                _complete(place)
     except StorePermissionError as error:
         raise StorePermissionError(
             f"a vacuum or a repair of {place.path} has not finished, and this user may not finish it: open the store "
@@ -75,9 +75,9 @@ def replace(place: Place, kept: Place, release: Callable[[], object]) -> None:
                 disk.rename(place.index, kept.index)
         except Exception:
             with contextlib.suppress(KafkaliteError, OSError):  # then the next process does it
-                _settle(place)
+                _complete(place)
             raise
-        _settle(place)
+        _complete(place)
 
 
 def _has_intent(place: Place) -> bool:
@@ -85,7 +85,7 @@ def _has_intent(place: Place) -> bool:
 
 
 @contextlib.contextmanager
-def _intent(place: Place, *, create: bool | Access) -> Iterator[bool]:
+def _intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]:
     """Lock the intent file for a block. Without `create`, provide False if it is gone."""
     while create or _has_intent(place):
         try:
@@ -94,7 +94,7 @@ def _intent(place: Place, *, create: bool | Access) -> Iterator[bool]:
             if create:
                 raise
             break
-        lock = Lock("store's replacement", disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
+        lock = ProcessLock("store's replacement", disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
         try:
             lock.take(TIMEOUT)
             if disk.identity(fd) == disk.path_identity(place.intent):
@@ -106,7 +106,7 @@ def _intent(place: Place, *, create: bool | Access) -> Iterator[bool]:
     yield False
 
 
-def _settle(place: Place) -> None:
+def _complete(place: Place) -> None:
     """Perform the steps after the second, holding the lock of the intent file."""
     if place.replacement.exists() and _vacate(place):
         disk.flush_directory(place.path.parent)

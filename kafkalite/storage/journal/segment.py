@@ -45,8 +45,8 @@ from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError, St
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.journal import superblock
 from kafkalite.system import disk
-from kafkalite.system.access import Access
-from kafkalite.system.locks import FIRST_BYTE, Lock
+from kafkalite.system.access import FileAccess
+from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 from kafkalite.system.permissions import of_directory_store
 
 MAGIC: Final = b"klsegmnt"
@@ -129,7 +129,7 @@ def is_stub(fd: int) -> bool:
 
 def prevent_truncation(fd: int) -> None:
     """Keep the cleaner from truncating a segment's file, until the descriptor and its maps are closed."""
-    Lock("segment's map", disk.lock_call(fd, FIRST_BYTE, exclusive=False)).take(LOCK_TIMEOUT)
+    ProcessLock("segment's map", disk.lock_call(fd, FIRST_BYTE, exclusive=False)).take(LOCK_TIMEOUT)
 
 
 def _truncate_to_stub(fd: int) -> None:
@@ -314,7 +314,7 @@ class DirectorySegments:
             self.root.verified()
         return file.fd, 0, file
 
-    def _access(self, root: int) -> Access:
+    def _access(self, root: int) -> FileAccess:
         directory = disk.access_of(root)
         try:
             return of_directory_store(directory, disk.access_of(self._superblock, root))

@@ -49,7 +49,7 @@ _CHECKED: Final = SLOT_SIZE - _CHECKSUM.size
 assert _LAYOUT.size == 160
 
 
-class State(IntEnum):
+class SuperblockState(IntEnum):
     """Whether the index may be trusted."""
 
     OPEN = 1
@@ -57,13 +57,13 @@ class State(IntEnum):
     FAILED = 3
 
 
-STATES: Final = frozenset(State)
+STATES: Final = frozenset(SuperblockState)
 
 
 class Superblock(NamedTuple):
     """The fields of the layout in order, without magic and version."""
 
-    state: State
+    state: SuperblockState
     generation: int
     store_id: bytes
     boot_id: bytes
@@ -102,7 +102,7 @@ def decode(slot: bytes, name: str = "the store") -> Superblock | None:
         )
     if state not in STATES:
         return None
-    return Superblock(State(state), *rest)
+    return Superblock(SuperblockState(state), *rest)
 
 
 def write(fd: int, superblock: Superblock) -> None:

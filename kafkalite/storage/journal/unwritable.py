@@ -12,9 +12,9 @@ from typing import Final
 from kafkalite.errors import StoreFailedError, StorePermissionError
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import Place
-from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk, permissions
-from kafkalite.system.access import READ, SEARCH, WRITE, Need
+from kafkalite.system.access import READ, SEARCH, WRITE, RequiredPermission
 from kafkalite.system.locks import FIRST_BYTE, OPEN
 from kafkalite.system.shared_page import FILE_NAME
 
@@ -35,11 +35,11 @@ def is_readable(place: Place) -> bool:
     return not _missing(place, write=False)
 
 
-def obstacle(fd: int, found: Superblock | None) -> str:
+def why_locks_are_needed(fd: int, found: Superblock | None) -> str:
     """Say why a store that is not sealed and trusted cannot be read without locks. The caller holds RECOVER, shared."""
     if disk.is_locked(fd, FIRST_BYTE + OPEN, also_shared=True):
         return "another process has it open, and reading a store that is in use requires write permission for its locks"
-    if found is None or found.state is not State.SEALED:
+    if found is None or found.state is not SuperblockState.SEALED:
         return "it was not closed cleanly, so a user with write permission must open and close it first"
     return (
         "it was copied, or its index is missing or damaged, so a user with write permission must open and close it "
@@ -62,10 +62,10 @@ class explained:  # noqa: N801  (used like a function)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, PermissionError) or (isinstance(error, OSError) and error.errno == errno.EROFS):
-            raise _refusal(self._place, error, read_only=self._read_only) from error
+            raise _permission_error(self._place, error, read_only=self._read_only) from error
 
 
-def _refusal(place: Place, error: OSError, *, read_only: bool) -> StorePermissionError:
+def _permission_error(place: Place, error: OSError, *, read_only: bool) -> StorePermissionError:
     can_read = is_readable(place)
     write = not read_only or can_read or disk.may_write(place.file)
     missing = _missing(place, write=write)
@@ -100,35 +100,39 @@ def refuse_changed(place: Place, fd: int, found: Superblock) -> None:
         )
 
 
-def _missing(place: Place, *, write: bool) -> list[Need]:
+def _missing(place: Place, *, write: bool) -> list[RequiredPermission]:
     """Return the permissions that this user lacks to read the store, or to use it along with other processes."""
     existing = [path for path in (*reversed(place.directory.parents), place.directory) if disk.exists(path)]
     if not disk.may_access(existing[-1], SEARCH) and existing[-1] != place.path:  # what is in it cannot be examined
-        return [Need(existing[-1], SEARCH)]
+        return [RequiredPermission(existing[-1], SEARCH)]
     mode = READ | WRITE if write else READ
     files = [place.file, place.index]
     if place.is_directory and disk.may_access(place.path, READ | SEARCH):
         files += sorted(place.path.glob("*.segment"))
-    needs = [Need(path, mode) for path in files]
+    needs = [RequiredPermission(path, mode) for path in files]
     if write:
-        needs += [Need(place.index_lock, mode), Need(place.run, mode | SEARCH), Need(place.run / FILE_NAME, mode)]
+        needs += [
+            RequiredPermission(place.index_lock, mode),
+            RequiredPermission(place.run, mode | SEARCH),
+            RequiredPermission(place.run / FILE_NAME, mode),
+        ]
     if write or existing[-1] == place.path:
-        needs.append(Need(existing[-1], mode | SEARCH))
-    lacking = [permissions.lacking(need) for need in needs if disk.exists(need.path)]
+        needs.append(RequiredPermission(existing[-1], mode | SEARCH))
+    lacking = [permissions.missing_permissions(need) for need in needs if disk.exists(need.path)]
     return [need for need in lacking if need.mode]
 
 
-def _describe(missing: list[Need]) -> str:
+def _describe(missing: list[RequiredPermission]) -> str:
     named = ", ".join(map(str, missing[:MAX_NAMED_PATHS]))
     more = f", and permissions on {len(missing) - MAX_NAMED_PATHS} more files" if missing[MAX_NAMED_PATHS:] else ""
     return f"this user lacks {named}{more}"
 
 
-def _widened(place: Place, missing: list[Need]) -> list[Need]:
+def _widened(place: Place, missing: list[RequiredPermission]) -> list[RequiredPermission]:
     """Return what to grant. The files in the store's own directories come and go, so these are granted as a whole."""
     tree = place.path if place.is_directory else place.run
     inside = [need for need in missing if need.path.is_relative_to(tree)]
     if not inside:
         return missing
     mode = READ | SEARCH | (WRITE if any(need.mode & WRITE for need in inside) else 0)
-    return [need for need in missing if need not in inside] + [Need(tree, mode, is_recursive=True)]
+    return [need for need in missing if need not in inside] + [RequiredPermission(tree, mode, is_recursive=True)]

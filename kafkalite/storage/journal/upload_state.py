@@ -27,7 +27,7 @@ from kafkalite.log import log
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import clock, disk
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 
 _LAYOUT: Final = Struct(">16sQQQq")
 SIZE: Final = _LAYOUT.size + 8
@@ -45,7 +45,7 @@ class UploadState(NamedTuple):
     time_ms: int
 
 
-def write(path: Path, state: UploadState, access: Access) -> None:
+def write(path: Path, state: UploadState, access: FileAccess) -> None:
     fields = _LAYOUT.pack(*state)
     fd = disk.open_file(path, write=True, create=access)
     try:

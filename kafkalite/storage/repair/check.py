@@ -32,18 +32,16 @@ from kafkalite.storage import recovery
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.index.index import Index, Positions
-from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import BATCH, END, Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import is_trusted
-from kafkalite.storage.recovery import Derivation, Scan, SegmentPath
-from kafkalite.storage.recovery import End as Boundary
-from kafkalite.storage.repair import damaged_files as wreck
-from kafkalite.storage.repair import salvage
+from kafkalite.storage.recovery import Derivation, JournalEnd, JournalScan, SegmentPath
+from kafkalite.storage.repair import damaged_files, salvage
 from kafkalite.storage.repair.salvage import Lost, Owners, Salvage
 from kafkalite.system import disk
 from kafkalite.system.locks import CleanerLock
@@ -107,14 +105,14 @@ class Report:
         return not self.problems
 
     def __str__(self) -> str:
-        looked_at = (
+        summary = (
             f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
             f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
         )
         lost = [f"lost, and discarded by a repair: {one}" for one in self.lost]
         if self.ok:
-            return "\n".join([f"ok: {looked_at}", *lost])
-        return "\n".join([f"{len(self.problems)} problems in {looked_at}:", *self.problems, *lost])
+            return "\n".join([f"ok: {summary}", *lost])
+        return "\n".join([f"{len(self.problems)} problems in {summary}:", *self.problems, *lost])
 
 
 def check_open_store(engine: Engine, progress: Progress | None = None) -> Report:
@@ -148,7 +146,7 @@ def check_journal(place: Place, found: Superblock, progress: Progress | None = N
     report = Report()
     journal = Journal(place.segments(found.store_id), found.store_id)
     try:
-        sealed_at = Boundary(found.tail, found.tail_chain) if found.state is State.SEALED else None
+        sealed_at = JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
         path = recovery.find_path(journal, found.era_segment, sealed_at)
         with tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory:
             derived = Index(Path(directory) / "index", create=True)
@@ -180,14 +178,14 @@ def matches_index(place: Place, found: Superblock) -> list[str]:
     child = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROBE_TIMEOUT)  # noqa: S603
     if child.returncode == 0:
         return []
-    said = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
-    return said or [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
+    reported = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
+    return reported or [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
 
 
 def probe() -> None:
     """Run in the child of `matches_index`: compare the index at the path in argv, and exit with 0 if it matches."""
     place = resolve(sys.argv[1])
-    found, why = wreck.read_superblock(place)
+    found, why = damaged_files.read_superblock(place)
     if found is None:
         sys.exit(f"problem: {why}")
     journal = Journal(place.segments(found.store_id), found.store_id)
@@ -200,7 +198,7 @@ def probe() -> None:
 # Reading the journal
 
 
-class _Trouble(NamedTuple):
+class _UnreadableBatch(NamedTuple):
     """A batch whose frame is valid but that cannot be read."""
 
     log_id: int
@@ -219,10 +217,10 @@ class _Reading:
         self._report = report
         self._progress = progress
         self._headers: list[Header] = []
-        self._troubles: list[_Trouble] = []
+        self._unreadable: list[_UnreadableBatch] = []
         self._empty: list[tuple[int, int, int]] = []
-        self._done = self._said = self._total = 0
-        self.end = Boundary(0, 0)
+        self._done = self._reported = self._total = 0
+        self.end = JournalEnd(0, 0)
         self.removed: set[int] = set()
         """Segments of the path whose frames were removed."""
         self.first = 0
@@ -233,11 +231,11 @@ class _Reading:
         """The end offset of each log."""
         return self._derivation.ends
 
-    def read(self, path: SegmentPath, end: Boundary | None) -> None:
+    def read(self, path: SegmentPath, end: JournalEnd | None) -> None:
         """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
         starts = [segment.byte_of(header.predecessor) for header in path.headers[1:]]
         self._total = sum(starts) + (segment.byte_of(end.position) if end else path.headers[-1].size)
-        scan = Scan(self._journal, path, end)
+        scan = JournalScan(self._journal, path, end)
         for found in scan.frames():
             self._add(found)
         self._headers += [header for header, _ in scan.entered]
@@ -247,12 +245,12 @@ class _Reading:
         self.end = scan.end
         self._report_progress(self._total)
 
-    def read_on(self, end: Boundary) -> None:
+    def read_appended(self, end: JournalEnd) -> None:
         """Read what was appended since; raises `CorruptRecordError`."""
         while self.end != end:
             before = self.end
             for found in self._journal.frames(*self.end):
-                self.end = Boundary(found.end, found.chain)
+                self.end = JournalEnd(found.end, found.chain)
                 if found.kind == BATCH:
                     self._add(found)
                 if found.kind == END:
@@ -261,7 +259,7 @@ class _Reading:
                         raise CorruptRecordError(f"segment {header.number} does not follow {self.end.position:#x}")
                     self._headers.append(header)
                     self._report.segments += 1
-                    self.end = Boundary(header.start, header.checksum)
+                    self.end = JournalEnd(header.start, header.checksum)
                     break
                 if self.end == end:
                     break
@@ -273,9 +271,9 @@ class _Reading:
         envelope = self._derivation.add(found)
         report.frames += 1
         report.bytes += found.length
-        why = salvage.trouble(found.batch)
+        why = salvage.batch_problem(found.batch)
         if why:
-            self._troubles.append(_Trouble(found.log_id, envelope, found.position, why))
+            self._unreadable.append(_UnreadableBatch(found.log_id, envelope, found.position, why))
         else:
             report.records += envelope.count
         if not envelope.count and not envelope.attributes & DELETE_HORIZON:  # compaction leaves empty batches as well
@@ -284,8 +282,8 @@ class _Reading:
 
     def _report_progress(self, size: int) -> None:
         self._done = min(self._done + size, self._total)
-        if self._progress is not None and (self._done - self._said >= PROGRESS_BYTES or self._done == self._total):
-            self._said = self._done
+        if self._progress is not None and (self._done - self._reported >= PROGRESS_BYTES or self._done == self._total):
+            self._reported = self._done
             self._progress(self._done, self._total)
 
     def finish(self) -> None:
@@ -295,9 +293,9 @@ class _Reading:
         with self._derived.reading, self._derived.snapshot() as transaction:
             report.topics, owners = _topics(transaction)
             known_lost = _known_lost(transaction)
-            removed = Removed(transaction)
+            removed = StaleRows(transaction)
         report.logs = len(self._derivation.ends)
-        for log_id, envelope, position, why in self._troubles:
+        for log_id, envelope, position, why in self._unreadable:
             where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
             offsets = owners.named(Lost(log_id, envelope.base_offset, envelope.last_offset))
             report.problems.append(f"{offsets}, {where}: {why}")
@@ -354,12 +352,12 @@ class _Comparison:
 
     def run(self, place: Place | None) -> None:
         """Compare everything. If the journal is damaged, locate the damage instead."""
-        end = Boundary(0, 0)
+        end = JournalEnd(0, 0)
         try:
             with self._environment.reading, self._environment.snapshot() as transaction:
                 positions = index.read_positions(transaction)
             _check_order(positions, self._report)
-            end = Boundary(positions.tail, positions.chain)
+            end = JournalEnd(positions.tail, positions.chain)
             self._reading.read(recovery.whole_path(self._journal, positions.tail), end)
             end = self._catch_up()
         except CorruptRecordError as error:
@@ -371,20 +369,20 @@ class _Comparison:
         key_index.derive(self._derived, self._journal, {})
         self._compare(index.KEYS, self._keys())
 
-    def _catch_up(self) -> Boundary:
+    def _catch_up(self) -> JournalEnd:
         """Read what was appended meanwhile. When little is left, compare all tables but the batches at that moment."""
         for number in range(MAX_ROUNDS + 1):
             with self._environment.reading, self._environment.snapshot() as transaction:
                 positions = index.read_positions(transaction)
-                end = Boundary(positions.tail, positions.chain)
+                end = JournalEnd(positions.tail, positions.chain)
                 if number == MAX_ROUNDS or end.position - self._reading.end.position < CATCH_UP_BYTES:
-                    self._reading.read_on(end)
+                    self._reading.read_appended(end)
                     self._reading.finish()
                     for table in SMALL_TABLES:
                         rows = index.rows(transaction, table)
                         self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
                     return end
-            self._reading.read_on(end)
+            self._reading.read_appended(end)
         raise AssertionError("the last round returns")
 
     def _is_segment(self, row: Row) -> bool:
@@ -392,7 +390,7 @@ class _Comparison:
         number = int.from_bytes(row[0][1:], "big")
         return number >= self._reading.first and number not in self._reading.removed
 
-    def _batches(self, end: Boundary) -> Iterator[Row]:
+    def _batches(self, end: JournalEnd) -> Iterator[Row]:
         """Yield the rows of batches, without those that were appended since."""
         for key, value, tail in self._rows(index.BATCHES):
             position = int.from_bytes(value[:8], "big")
@@ -426,13 +424,13 @@ class _Comparison:
         """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
         problems = self._report.problems
         with self._derived.begin() as derived:
-            removed = Removed(derived)
+            removed = StaleRows(derived)
             expected = _effective(index.rows(derived, table), removed)
             differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
             problems += islice(differences, max(0, MAX_PROBLEMS - len(problems)))
 
 
-def _effective(rows: Iterator[Row], removed: Removed) -> Iterator[Row]:
+def _effective(rows: Iterator[Row], removed: StaleRows) -> Iterator[Row]:
     """Yield the rows that have an effect."""
     for key, value in rows:
         effect = removed.effect(key, value)
@@ -445,7 +443,7 @@ def _check_order(positions: Positions, report: Report) -> None:
         report.problems.append(f"the positions are out of order: {positions}")
 
 
-def _locate(place: Place, end: Boundary, report: Report) -> None:
+def _locate(place: Place, end: JournalEnd, report: Report) -> None:
     """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
     found = Salvage(place, end)
     for _ in found.commits():
@@ -488,7 +486,7 @@ def slot_problems(place: Place) -> list[str]:
     """Return damage to one slot of the superblock; the other is still readable."""
     return [
         f"slot {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
-        for number in wreck.damaged_slots(place)
+        for number in damaged_files.damaged_slots(place)
     ]
 
 

@@ -24,17 +24,17 @@ from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.journal.superblock import Superblock
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk
 
 FIRST_GENERATION: Final = 2
-"""The first bytes of a superblock, which a creation writes first."""
+"""The generation of a new superblock, once its creation has written both slots."""
 ANCHOR_TRIES: Final = 64
 ANCHOR_NUMBERS: Final = 8
 _FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 
 
-class Piece(NamedTuple):
+class FoundSegment(NamedTuple):
     """A segment, perhaps incomplete: bytes [start, start + size) of a file; `wanted` is the size in its header."""
 
     number: int
@@ -45,11 +45,11 @@ class Piece(NamedTuple):
     header: Header | None
 
 
-class Stretch(NamedTuple):
+class PathSegment(NamedTuple):
     """A segment of the path, and where its frames end, if that is known."""
 
-    piece: Piece
-    bound: End | None
+    piece: FoundSegment
+    bound: JournalEnd | None
 
 
 # The files
@@ -103,7 +103,7 @@ def _read(file: Path, at: int, size: int) -> bytes:
         disk.close(fd)
 
 
-def data_of(piece: Piece) -> memoryview | bytes:
+def data_of(piece: FoundSegment) -> memoryview | bytes:
     """Return the bytes of a piece."""
     if not piece.size:
         return b""
@@ -128,23 +128,23 @@ def find_store_id(place: Place) -> bytes | None:
     return found.most_common(1)[0][0] if found else None
 
 
-def pieces(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> list[Piece]:
+def find_segments(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> list[FoundSegment]:
     """Return all segments of a store, complete or not, by number; `hints` are possible numbers of headless segments."""
     found = _files(place, store_id) if place.is_directory else _ranges(place.file, store_id, hints)
     return sorted(found)
 
 
-def _files(place: Place, store_id: bytes) -> Iterator[Piece]:
+def _files(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
     for file in _segment_files(place):
         header = segment.decode_header(_read(file, 0, segment.HEADER_SIZE), store_id)
         number, size = int(file.name.partition(".")[0]), disk.path_size(file)
         if header and header.number == number:
-            yield Piece(number, file, 0, min(size, header.size), header.size, header)
+            yield FoundSegment(number, file, 0, min(size, header.size), header.size, header)
         else:
-            yield Piece(number, file, 0, size, size, None)
+            yield FoundSegment(number, file, 0, size, size, None)
 
 
-def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Piece]:
+def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[FoundSegment]:
     """Yield the segments of a single file, and the ranges between them."""
     end, at, number = disk.path_size(file), superblock.SIZE, 0
     gap = at
@@ -158,7 +158,7 @@ def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Piece
             if gap < at:
                 yield from _headless(file, gap, at, [number + 1, *hints])
             number = header.number
-            yield Piece(number, file, at, min(header.size, end - at), header.size, header)
+            yield FoundSegment(number, file, at, min(header.size, end - at), header.size, header)
             at = gap = at + header.size
     finally:
         disk.close(fd)
@@ -166,9 +166,9 @@ def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Piece
         yield from _headless(file, gap, end, [number + 1, *hints])
 
 
-def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterator[Piece]:
+def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterator[FoundSegment]:
     """Yield the segments in a range without valid headers. The frames' chains reveal their starts and numbers."""
-    data = data_of(Piece(0, file, start, end - start, end - start, None))
+    data = data_of(FoundSegment(0, file, start, end - start, end - start, None))
     anchors: list[tuple[int, int]] = []
     at, tries = -1, ANCHOR_TRIES
     while tries and (at := disk.find(data, frame.MAGIC, at + 1)) >= 0:
@@ -186,7 +186,7 @@ def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterato
     anchors = anchors or [(hints[0], 0)]
     ends = [*(at for _, at in anchors[1:]), end - start]
     for (number, first), last in zip(anchors, ends, strict=True):
-        yield Piece(number, file, start + first, last - first, last - first, None)
+        yield FoundSegment(number, file, start + first, last - first, last - first, None)
 
 
 def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -> tuple[int, int] | None:
@@ -201,9 +201,9 @@ def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -
     digest = batch_digest(body[PREFIX_SIZE:BATCH_HEADER_SIZE], memoryview(body)[BATCH_HEADER_SIZE:]) if length else 0
     covered = head[: frame.HEAD.size] + (body[:PREFIX_SIZE] if length else frame.NO_PREFIX)
     (chain,) = frame.CHAIN.unpack_from(head, frame.HEAD.size)
-    said = segment.number_of(durable)
-    near = [number + more for number in (*hints[:1], said) for more in range(ANCHOR_NUMBERS)]
-    for number in dict.fromkeys([hints[0], said, *hints, *near]):
+    durable_segment = segment.number_of(durable)
+    near = [number + more for number in (*hints[:1], durable_segment) for more in range(ANCHOR_NUMBERS)]
+    for number in dict.fromkeys([hints[0], durable_segment, *hints, *near]):
         for start in range(low, at - segment.HEADER_SIZE + 1, segment.UNIT):
             position = segment.position_of(number & 0xFFFF_FFFF, at - start)
             if hash64(covered + frame.TRAILER.pack(digest, position)) == chain:
@@ -214,12 +214,14 @@ def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -
 # The path
 
 
-def find_stretches(known: dict[int, Piece], sealed_at: End | None) -> tuple[list[Stretch], list[int], set[int]]:
+def find_segment_path(
+    known: dict[int, FoundSegment], sealed_at: JournalEnd | None
+) -> tuple[list[PathSegment], list[int], set[int]]:
     """Return the path, oldest first; the numbers of its missing segments; and the numbers of those whose frames the
     cleaner removed.
     """
     numbers, missing = _candidates(known, sealed_at)
-    path: list[Stretch] = []
+    path: list[PathSegment] = []
     removed: set[int] = set()
     bound = sealed_at
     while numbers:
@@ -231,21 +233,21 @@ def find_stretches(known: dict[int, Piece], sealed_at: End | None) -> tuple[list
             assert piece.header is not None, "a mark is of a header"
             if mark == segment.FIRST or not piece.header.predecessor:
                 break
-            bound = End(piece.header.predecessor, piece.header.predecessor_chain)
-            _pass_over(numbers, bound, known, missing)
+            bound = JournalEnd(piece.header.predecessor, piece.header.predecessor_chain)
+            _skip_to(numbers, bound, known, missing)
             continue
-        path.append(Stretch(piece, bound if bound and segment.number_of(bound.position) == number else None))
+        path.append(PathSegment(piece, bound if bound and segment.number_of(bound.position) == number else None))
         bound = None
         if piece.header is None:
             continue
         if not piece.header.predecessor:
             break
-        bound = End(piece.header.predecessor, piece.header.predecessor_chain)
-        _pass_over(numbers, bound, known, missing)
+        bound = JournalEnd(piece.header.predecessor, piece.header.predecessor_chain)
+        _skip_to(numbers, bound, known, missing)
     return path[::-1], missing, removed
 
 
-def _pass_over(numbers: list[int], bound: End, known: dict[int, Piece], missing: list[int]) -> None:
+def _skip_to(numbers: list[int], bound: JournalEnd, known: dict[int, FoundSegment], missing: list[int]) -> None:
     """Advance to the segment in which `bound` lies, or to an older one if that is missing."""
     wanted = segment.number_of(bound.position)
     while numbers and numbers[-1] > wanted:
@@ -254,7 +256,7 @@ def _pass_over(numbers: list[int], bound: End, known: dict[int, Piece], missing:
         missing.append(wanted)
 
 
-def _mark(piece: Piece, bound: End | None) -> segment.Mark:
+def _mark(piece: FoundSegment, bound: JournalEnd | None) -> segment.Mark:
     """Return the mark of a segment that ended at `bound`: whether its frames were removed."""
     if piece.header is not None and bound and segment.number_of(bound.position) == piece.number:
         found = _read(piece.file, piece.start + segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT)
@@ -264,7 +266,7 @@ def _mark(piece: Piece, bound: End | None) -> segment.Mark:
     return segment.IN_USE
 
 
-def _candidates(known: dict[int, Piece], sealed_at: End | None) -> tuple[list[int], list[int]]:
+def _candidates(known: dict[int, FoundSegment], sealed_at: JournalEnd | None) -> tuple[list[int], list[int]]:
     numbers = sorted(known)
     if sealed_at is not None:
         last = segment.number_of(sealed_at.position)
@@ -274,11 +276,11 @@ def _candidates(known: dict[int, Piece], sealed_at: End | None) -> tuple[list[in
     return numbers, []
 
 
-def is_empty(piece: Piece) -> bool:
+def is_empty(piece: FoundSegment) -> bool:
     return piece.header is None and next(valid_frames(data_of(piece), piece.number), None) is None
 
 
-def _is_orphan(known: dict[int, Piece], newest: Piece) -> bool:
+def _is_orphan(known: dict[int, FoundSegment], newest: FoundSegment) -> bool:
     """Return whether the end that a header names was overwritten: then its roll was never committed."""
     if newest.header is None or not newest.header.predecessor:
         return False

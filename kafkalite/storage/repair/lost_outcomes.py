@@ -30,7 +30,7 @@ Outcomes = Mapping[tuple[int, int], bool]
 """Whether a batch was committed, by its log and base offset, for batches that no marker decides correctly."""
 
 
-class Rescued(NamedTuple):
+class SalvagedBatch(NamedTuple):
     """A batch for the repaired journal, with its log, offset and leader epoch."""
 
     log_id: int
@@ -70,13 +70,13 @@ class LostOutcomes:
         self._producers: dict[int, _Producer] = {}
         self._was_committed: dict[tuple[int, int], bool] = {}
         """By producer id and number of the transaction."""
-        self._verdicts: dict[tuple[int, int], set[bool]] = {}
+        self._epoch_outcomes: dict[tuple[int, int], set[bool]] = {}
         """By producer id and epoch, whether its transactions were committed."""
         self._undecided: dict[tuple[int, int], list[_Undecided]] = {}
         """By log and producer id."""
         self._found: dict[tuple[int, int], bool] = {}
 
-    def add(self, commit: Sequence[Rescued]) -> None:
+    def add(self, commit: Sequence[SalvagedBatch]) -> None:
         """Process the next commit."""
         for one in commit:
             if one.log_id == TRANSACTION_LOG and one.batch.count and not one.flags & frame.RELOCATED:
@@ -96,7 +96,7 @@ class LostOutcomes:
         if state.start_timestamp_ms == NO_TIMESTAMP:  # no transaction is open
             if state.status in (COMPLETE_COMMIT, COMPLETE_ABORT):
                 ended = state.producer_id, state.producer_epoch - state.is_renewed
-                self._verdicts.setdefault(ended, set()).add(state.status == COMPLETE_COMMIT)
+                self._epoch_outcomes.setdefault(ended, set()).add(state.status == COMPLETE_COMMIT)
             for producer_id in (state.producer_id, state.previous_producer_id):
                 self._end(producer_id, is_commit=state.status == COMPLETE_COMMIT)
             return
@@ -116,7 +116,7 @@ class LostOutcomes:
             self._was_committed[producer_id, producer.number] = is_commit
             producer.has_ended = True
 
-    def _take_batch(self, one: Rescued) -> None:
+    def _take_batch(self, one: SalvagedBatch) -> None:
         producer_id, is_copy = one.batch.producer_id, bool(one.flags & frame.RELOCATED)
         producer = self._producers.setdefault(producer_id, _Producer())
         if producer.has_ended and not is_copy:  # the state of its id is lost
@@ -125,7 +125,7 @@ class LostOutcomes:
         undecided = self._undecided.setdefault((one.log_id, producer_id), [])
         undecided.append(_Undecided(one.base_offset, producer.number, one.batch.producer_epoch, is_copy))
 
-    def _take_marker(self, one: Rescued) -> None:
+    def _take_marker(self, one: SalvagedBatch) -> None:
         """Record where readers would attribute this marker to the wrong batch.
 
         Readers assume that the producer's first marker after a batch is the batch's own.
@@ -136,7 +136,7 @@ class LostOutcomes:
             return
         is_commit, is_copy = kind == control.COMMIT, bool(one.flags & frame.RELOCATED)
         epoch = envelope.producer_epoch - bool(envelope.attributes & NEXT_EPOCH)
-        self._verdicts.setdefault((producer_id, epoch), set()).add(is_commit)
+        self._epoch_outcomes.setdefault((producer_id, epoch), set()).add(is_commit)
         if not is_copy:
             self._end(producer_id, is_commit=is_commit)
         now = self._producers.get(producer_id, _Producer()).number
@@ -157,5 +157,5 @@ class LostOutcomes:
 
     def _is_committed(self, producer_id: int, batch: _Undecided) -> bool:
         if batch.is_copy:
-            return self._verdicts.get((producer_id, batch.epoch)) == {True}
+            return self._epoch_outcomes.get((producer_id, batch.epoch)) == {True}
         return self._was_committed.get((producer_id, batch.number), False)

@@ -8,7 +8,8 @@ on any open. Otherwise it writes what `salvage` finds into a new store:
        commit of facts. It is flushed; the superblock, which makes it a store, is written last
     2  it is read back as a rebuild would read it
     3  the damaged store becomes NAME.damaged-1 (or -2 …), and the new one takes its place
-    (`storage.journal.replacement`) 4  the repaired store is opened once, which builds its own index
+    (`storage.journal.replacement`)
+    4  the repaired store is opened once, which builds its own index
 
 After a kill, the next process finds the original store, or the repaired one with the original next to it. The next
 repair removes an unused NAME.replacing.
@@ -44,11 +45,11 @@ from kafkalite.storage.journal import frame, replacement, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.journal.superblock import State, Superblock
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import NO_BOOT_ID
 from kafkalite.storage.repair.check import Report, check, check_journal, matches_index, slot_problems
 from kafkalite.storage.repair.damaged_files import damaged_slots, read_superblock
-from kafkalite.storage.repair.lost_outcomes import Rescued
+from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import NEW_EPOCH, Damage, Lost, Salvage, Torn, salvage_whole
 from kafkalite.system import disk, permissions
 from kafkalite.system.locks import Locks
@@ -160,11 +161,11 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
     """
     place = replacement.locate(path)
     check_is_store(place)
-    with alone(place) as release:
+    with exclusive_access(place) as release:
         report = _examine(place, progress)
         report.dry_run = dry_run
         if dry_run:
-            return _predict(place, report, progress)
+            return _dry_run(place, report, progress)
         if report.outcome == "journal":
             _rebuild(place, report, progress, release)
         if report.outcome == "index":
@@ -181,14 +182,14 @@ def check_is_store(place: Place) -> None:
     if place.file.exists() and not place.file.is_file():
         raise NotAStoreError(f"{place.file} is not a regular file: pass the path of a store")
     found, _ = read_superblock(place)
-    if found is None and not Salvage(place).known_segments():
+    if found is None and not Salvage(place).has_segments():
         raise NotAStoreError(
             f"{place.path} has neither a superblock nor a segment of a store: pass the path of a kafkalite store"
         )
 
 
 @contextlib.contextmanager
-def alone(place: Place) -> Iterator[Callable[[], None]]:
+def exclusive_access(place: Place) -> Iterator[Callable[[], None]]:
     """Provide a block in which no other process has the store open, or can open it, and a function to end it early."""
     with contextlib.ExitStack() as held:
         if place.file.exists():  # without its superblock no process can open it
@@ -198,9 +199,11 @@ def alone(place: Place) -> Iterator[Callable[[], None]]:
             locks.recover.take(LOCK_TIMEOUT)
             held.callback(locks.recover.release)
             held.callback(locks.open.release)
-            if not locks.open.try_alone():
+            if not locks.open.try_exclusive():
                 held.close()
-                raise StoreBusyError(f"{place.path} is open in {_by_whom(place)}: close it there, then try again")
+                raise StoreBusyError(
+                    f"{place.path} is open in {_describe_holders(place)}: close it there, then try again"
+                )
             is_replaced = not replacement.is_current(place, fd)
         else:
             is_replaced = replacement.finish(place) or place.file.exists()
@@ -209,7 +212,7 @@ def alone(place: Place) -> Iterator[Callable[[], None]]:
         yield held.close
 
 
-def _by_whom(place: Place) -> str:
+def _describe_holders(place: Place) -> str:
     """Return the processes that have a store open, for an error message."""
     if not disk.LISTS_PROCESSES:
         return "this process or another one"
@@ -225,23 +228,23 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
     try:
         if found is None:
             raise CorruptRecordError(why)
-        looked = check_journal(place, found, progress)
+        checked = check_journal(place, found, progress)
     except KafkaliteError as error:
         if isinstance(error, StoreVersionError):
             raise
         report.outcome = "journal"
         report.problems.append(str(error))
         return report
-    report.segments, report.batches, report.records = looked.segments, looked.frames, looked.records
-    report.bytes = looked.bytes
-    if looked.problems:
+    report.segments, report.batches, report.records = checked.segments, checked.frames, checked.records
+    report.bytes = checked.bytes
+    if checked.problems:
         report.outcome = "journal"
-        report.problems += looked.problems
+        report.problems += checked.problems
         return report
     report.problems += matches_index(place, found) + slot_problems(place)
     report.outcome = "index" if report.problems else "healthy"
-    report.is_exact = found.state is State.SEALED or not damaged_slots(place)
-    if not report.is_exact and _holds_more(place, looked.frames):
+    report.is_exact = found.state is SuperblockState.SEALED or not damaged_slots(place)
+    if not report.is_exact and _holds_more(place, checked.frames):
         report.outcome = "journal"
     return report
 
@@ -262,7 +265,7 @@ def open_once(place: Place) -> None:
 # A new store without the damage
 
 
-def _predict(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
+def _dry_run(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
     """Salvage without writing anything."""
     if report.outcome == "journal":
         salvage = salvage_whole(place, progress)
@@ -279,8 +282,8 @@ def _rebuild(place: Place, report: RepairReport, progress: Progress | None, rele
     with new_store(place) as work:
         build(work, salvage)
         _fill_report(report, salvage)
-        prove(work)
-        kept = _free_place(place)
+        verify_new_store(work)
+        kept = _unused_damaged_place(place)
         replacement.replace(place, kept, release)
     report.kept = kept.path
 
@@ -307,18 +310,18 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
     report.damages, report.lost, report.torn = salvage.damages, salvage.lost, salvage.torn
     if salvage.superblock is not None:
         report.problems = list(dict.fromkeys([*report.problems, *slot_problems(salvage.place)]))
-    report.recovered, report.is_exact = salvage.recovered, not salvage.unplaced
+    report.recovered, report.is_exact = salvage.recovered, not salvage.has_unknown_losses
 
 
-def beside(place: Place, suffix: str) -> Place:
+def sibling_place(place: Place, suffix: str) -> Place:
     """Return a place next to the store's, in the same layout."""
     return place_at(Path(f"{place.path}{suffix}"), is_directory=place.is_directory)
 
 
-def _free_place(place: Place) -> Place:
+def _unused_damaged_place(place: Place) -> Place:
     number = 1
     while True:
-        found = beside(place, f".damaged-{number}")
+        found = sibling_place(place, f".damaged-{number}")
         if not any(disk.path_identity(path) for path in (found.path, found.index, found.index_lock)):
             return found
         number += 1
@@ -334,14 +337,14 @@ def remove(work: Place) -> None:
         disk.unlink(work.path)
 
 
-def prove(work: Place) -> None:
+def verify_new_store(work: Place) -> None:
     found, why = read_superblock(work)
     problems = [why] if found is None else check_journal(work, found, None).problems
     if problems:
         raise StoreFailedError(f"the repaired store does not read back: {problems[0]}; nothing was changed")
 
 
-def build(work: Place, salvage: Salvage, is_kept: Callable[[Rescued], bool] = lambda _: True) -> None:
+def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = lambda _: True) -> None:
     """Write the salvaged batches as a new store at `work`, sealed, without an index."""
     builder = _Builder(work, salvage)
     try:
@@ -356,8 +359,8 @@ def build(work: Place, salvage: Salvage, is_kept: Callable[[Rescued], bool] = la
 
 
 def _segment_bytes(salvage: Salvage) -> int:
-    told = salvage.facts.get(("store",))
-    settings: Mapping[str, Any] = msgpack.unpackb(told) if told else {}
+    stored = salvage.facts.get(("store",))
+    settings: Mapping[str, Any] = msgpack.unpackb(stored) if stored else {}
     return int((config.defaults("store") | dict(settings))["segment_bytes"])
 
 
@@ -373,7 +376,7 @@ class _Builder:
         self.first = max(salvage.known, default=0) + 1
         disk.make_directory(work.directory)
         if work.is_directory:
-            permissions.correct(work.path, disk.access_of(salvage.place.path))
+            permissions.apply_access(work.path, disk.access_of(salvage.place.path))
         fd = disk.open_file(work.file, write=True, create=salvage.place.access())
         try:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)
@@ -389,7 +392,7 @@ class _Builder:
         self._journal.begin_segment(self._header)
         self.tail, self.chain = self._header.start, self._header.checksum
 
-    def add(self, commit: list[Rescued], segment_bytes: int) -> None:
+    def add(self, commit: list[SalvagedBatch], segment_bytes: int) -> None:
         """Append one commit, in a new segment if this one has no room."""
         needed = sum(frame.padded_size(one.batch.size) for one in commit) + frame.HEADER_SIZE
         if segment.byte_of(self.tail) + needed > self._header.size:
@@ -422,8 +425,8 @@ class _Builder:
         try:
             device, inode = disk.identity(fd)
             sealed = Superblock(
-                State.SEALED, generation + 1, self._store_id, NO_BOOT_ID, device, 0, inode, 0, index.SCHEMA, self.era,
-                self.first, self.tail, self.chain, 0,
+                SuperblockState.SEALED, generation + 1, self._store_id, NO_BOOT_ID, device, 0, inode, 0, index.SCHEMA,
+                self.era, self.first, self.tail, self.chain, 0,
             )  # fmt: skip
             for slot in range(2):  # both, in case one is damaged later
                 superblock.write(fd, sealed._replace(generation=sealed.generation + slot))
@@ -466,7 +469,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
     except (CorruptRecordError, StoreFailedError) as error:
         return _check_closed(place, error, progress)
     except NotAStoreError as error:
-        if not place.path.exists() or not Salvage(place).known_segments():
+        if not place.path.exists() or not Salvage(place).has_segments():
             raise
         return _check_closed(place, error, progress)
     try:
@@ -476,7 +479,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
 
 
 def _check_closed(place: Place, error: Exception, progress: Progress | None) -> Report:
-    found = _predict(place, RepairReport(place.path, dry_run=True, outcome="journal"), progress)
+    found = _dry_run(place, RepairReport(place.path, dry_run=True, outcome="journal"), progress)
     report = Report(found.segments, found.batches, found.records, found.bytes)
     report.cannot_open = str(error)
     report.problems = [str(error), *found.problems, *(f"damaged: {one}" for one in found.damages)]

@@ -62,19 +62,19 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
-from kafkalite.storage.journal.superblock import State
-from kafkalite.storage.recovery import End
+from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.recovery import JournalEnd
 from kafkalite.storage.repair.damaged_files import (
-    Stretch,
+    PathSegment,
     damaged_slots,
     data_of,
+    find_segment_path,
+    find_segments,
     find_store_id,
-    find_stretches,
     is_empty,
-    pieces,
     read_superblock,
 )
-from kafkalite.storage.repair.lost_outcomes import LostOutcomes, Outcomes, Rescued
+from kafkalite.storage.repair.lost_outcomes import LostOutcomes, Outcomes, SalvagedBatch
 
 NO_LIMIT: Final = 1 << 64
 """Greater than every position."""
@@ -133,7 +133,7 @@ def name_of(log_id: int) -> str:
     return "the catalog (log 0)" if log_id == CATALOG_LOG else f"log {log_id}"
 
 
-def trouble(data: bytes) -> str:
+def batch_problem(data: bytes) -> str:
     """Describe what is wrong with a batch whose frame is valid; return "" if nothing is."""
     try:
         _, columns = batches.decode(data)
@@ -184,15 +184,15 @@ class Owners:
 class Salvage:
     """One pass over a damaged store. Iterate `commits()`, then `closing()`; the lists have the findings."""
 
-    def __init__(self, place: Place, end: End | None = None, progress: Progress | None = None) -> None:
+    def __init__(self, place: Place, end: JournalEnd | None = None, progress: Progress | None = None) -> None:
         self.place = place
         self.superblock, why = read_superblock(place)
         found = self.superblock
         self.store_id = found.store_id if found else find_store_id(place) or bytes(16)
-        sealed_at = End(found.tail, found.tail_chain) if found and found.state is State.SEALED else end
+        sealed_at = JournalEnd(found.tail, found.tail_chain) if found and found.state is SuperblockState.SEALED else end
         hints = [found.era_segment, segment.number_of(found.tail)] if found else []
-        self.known = {piece.number: piece for piece in reversed(pieces(place, self.store_id, hints))}
-        self.path, self.missing, removed = find_stretches(self.known, sealed_at)
+        self.known = {piece.number: piece for piece in reversed(find_segments(place, self.store_id, hints))}
+        self.path, self.missing, removed = find_segment_path(self.known, sealed_at)
         self._slots = damaged_slots(place)
         self.problems: list[str] = [why] if why else []
         numbers = removed | {stretch.piece.number for stretch in self.path}
@@ -205,19 +205,19 @@ class Salvage:
         is_end_known = sealed_at is not None or (found is not None and not self._slots)
         first = self.path[0].piece if self.path else None
         is_first_known = first is not None and (first.header is not None or first.number == 1)
-        self.unplaced = bool(self.missing) or not is_end_known or not is_first_known
+        self.has_unknown_losses = bool(self.missing) or not is_end_known or not is_first_known
         self.ends: dict[int, int] = {}
         self.facts: dict[tuple[Any, ...], bytes | None] = {}
-        self._learned: dict[tuple[Any, ...], int] = {}
+        self._fact_offsets: dict[tuple[Any, ...], int] = {}
         """The offset of each fact's last record in log 0."""
         self.recovered: list[str] = []
         self._owners = Owners()
         self.owner_of = self._owners.of
-        self._unlearned: list[tuple[Envelope, bytes]] = []
+        self._pending_facts: list[tuple[Envelope, bytes]] = []
         self._latest: dict[int, int] = {}
         self._claimed: dict[int, int] = {}
         self._epochs = self._firsts_of_eras()
-        self._limit = self._witnessed(sealed_at)
+        self._limit = self._known_durable_end(sealed_at)
         self.has_transactions = False
         """Whether there are transactions of Kafka clients."""
         self.outcomes: Outcomes = {}
@@ -226,13 +226,13 @@ class Salvage:
         self._progress = progress
         self._done = 0
 
-    def known_segments(self) -> bool:
+    def has_segments(self) -> bool:
         """Return whether there is any segment, even one without a header."""
         return any(piece.header or not is_empty(piece) for piece in self.known.values())
 
     # Which frames count
 
-    def _witnessed(self, sealed_at: End | None) -> int:
+    def _known_durable_end(self, sealed_at: JournalEnd | None) -> int:
         """Return the last position in the last segment up to which the journal is known to have been on disk."""
         if sealed_at is not None or self.superblock is None or self._slots or not self.path:
             return NO_LIMIT
@@ -253,25 +253,25 @@ class Salvage:
                     epochs[envelope.leader_epoch] = min(first, envelope.base_offset)
         return firsts
 
-    def _find_copies(self) -> dict[int, list[tuple[int, int, Stretch]]]:
+    def _find_copies(self) -> dict[int, list[tuple[int, int, PathSegment]]]:
         """Return, for each log, the cleaner's copies: base offset and position, with the newest copy of an offset
         first.
         """
-        copies: dict[int, list[tuple[int, int, Stretch]]] = {}
+        copies: dict[int, list[tuple[int, int, PathSegment]]] = {}
         for stretch in self.path:
             for found in valid_frames(data_of(stretch.piece), stretch.piece.number):
                 if stretch.bound and found.end > stretch.bound.position:
                     break
                 if found.kind == frame.BATCH and found.batch[PREFIX_SIZE + 1] & TRANSACTIONAL:
                     self.has_transactions = True
-                if found.flags & frame.RELOCATED and not trouble(found.batch):
+                if found.flags & frame.RELOCATED and not batch_problem(found.batch):
                     place = parse(found.batch).base_offset, -found.position, stretch
                     copies.setdefault(found.log_id, []).append(place)
         for some in copies.values():
             some.sort(key=itemgetter(0, 1))
         return copies
 
-    def _events(self, stretch: Stretch) -> Iterator[Frame | Damage]:
+    def _events(self, stretch: PathSegment) -> Iterator[Frame | Damage]:
         """Yield the frames of a segment that count, and the damage between them."""
         piece, bound = stretch
         limit = self._limit if stretch is self.path[-1] else NO_LIMIT
@@ -301,17 +301,17 @@ class Salvage:
             yield self._damage(data, at, bound.position)
         elif not bound and not ended and piece.size < piece.wanted:
             yield self._damage(data, at, segment.position_of(piece.number, piece.wanted))
-            self.unplaced = True
+            self.has_unknown_losses = True
         elif not bound and not ended:
             yield from self._cut(stretch, data, at)
 
-    def _cut(self, stretch: Stretch, data: memoryview | bytes, end: int) -> Iterator[Damage]:
+    def _cut(self, stretch: PathSegment, data: memoryview | bytes, end: int) -> Iterator[Damage]:
         """Report what follows the last frame if no end is known: a torn commit, or damage that left no trace."""
         is_open_end = stretch is self.path[-1] and self._limit < NO_LIMIT
-        self.unplaced |= not is_open_end
+        self.has_unknown_losses |= not is_open_end
         rest = len(bytes(data[segment.byte_of(end) :]).rstrip(b"\0"))
         if rest:
-            self.unplaced = True
+            self.has_unknown_losses = True
             what = "a torn tail, or damage to the last write: truncated"
             damage = Damage(segment.number_of(end), segment.byte_of(end), rest, what)
             self.damages.append(damage)
@@ -327,7 +327,7 @@ class Salvage:
 
     # Commits
 
-    def commits(self) -> Iterator[list[Rescued]]:
+    def commits(self) -> Iterator[list[SalvagedBatch]]:
         """Yield the batches that count, fillers included, commit by commit."""
         self._report_progress(0)
         for stretch in self.path:
@@ -341,56 +341,58 @@ class Salvage:
             for one in self._copies_before(log_id, NO_LIMIT):
                 yield [one]
 
-    def _commits_of(self, stretch: Stretch) -> Iterator[list[Rescued]]:
-        group: list[Rescued] = []
+    def _commits_of(self, stretch: PathSegment) -> Iterator[list[SalvagedBatch]]:
+        group: list[SalvagedBatch] = []
         position, torn, certain = segment.position_of(stretch.piece.number, segment.HEADER_SIZE), False, False
         data = data_of(stretch.piece)
         for event in self._events(stretch):
             if isinstance(event, Damage):
-                has_commit, ends_commit = self._claim(data, event)
+                has_commit, ends_commit = self._read_damaged_headers(data, event)
                 if group and has_commit is not False:  # what follows seems to belong to another commit
-                    yield self._whole(group, position, torn=True, certain=True)
+                    yield self._finish_commit(group, position, torn=True, certain=True)
                     group, certain = [], False
                 torn = bool(group) or ends_commit is not True
                 certain = certain or bool(group) or ends_commit is False
                 continue
             position = event.end
             if event.kind == frame.BATCH:
-                rescued = self._rescue(event)
+                rescued = self._salvage_frame(event)
                 certain = certain or rescued is None
                 torn = torn or rescued is None
                 group += rescued or []
             if event.is_commit:
                 if group:
-                    yield self._whole(group, position, torn, certain)
+                    yield self._finish_commit(group, position, torn, certain)
                 group, torn, certain = [], False, False
         if group and torn:  # its end is lost; without damage it was never committed
-            yield self._whole(group, position, torn=True, certain=True)
+            yield self._finish_commit(group, position, torn=True, certain=True)
         elif group:
-            self._forget(group)
+            self._drop_uncommitted(group)
 
-    def _whole(self, group: list[Rescued], position: int, torn: bool, certain: bool) -> list[Rescued]:
-        for facts in self._unlearned:
-            self._learn(*facts)
-        self._unlearned.clear()
+    def _finish_commit(
+        self, group: list[SalvagedBatch], position: int, torn: bool, certain: bool
+    ) -> list[SalvagedBatch]:
+        for facts in self._pending_facts:
+            self._read_facts(*facts)
+        self._pending_facts.clear()
         kept = [one for one in group if one.batch.count]
         if torn and kept:
             ranges = [Lost(one.log_id, one.base_offset, one.base_offset + one.batch.last_offset_delta) for one in kept]
             self.torn.append(Torn(position, tuple(ranges), certain))
         return group
 
-    def _forget(self, group: list[Rescued]) -> None:
+    def _drop_uncommitted(self, group: list[SalvagedBatch]) -> None:
         """Drop the last frames if they have no COMMIT: they have no effect."""
-        self._unlearned.clear()
+        self._pending_facts.clear()
         for one in reversed(group):
             self.ends[one.log_id] = one.base_offset
             self.batches -= 1
             self.records -= one.batch.count
             self.bytes -= one.batch.size
 
-    def _rescue(self, found: Frame) -> list[Rescued] | None:
+    def _salvage_frame(self, found: Frame) -> list[SalvagedBatch] | None:
         """Return a frame's batch, after a filler if necessary. Empty for a stale frame, None if unreadable."""
-        why = trouble(found.batch)
+        why = batch_problem(found.batch)
         if why:
             self.damages.append(
                 Damage(segment.number_of(found.position), segment.byte_of(found.position), found.length, why)
@@ -407,7 +409,7 @@ class Salvage:
             return rescued
         return rescued + self._take(found, envelope)
 
-    def _copies_before(self, log_id: int, end: int) -> Iterator[Rescued]:
+    def _copies_before(self, log_id: int, end: int) -> Iterator[SalvagedBatch]:
         """Yield the copies that are next: their offsets begin before `end`, and after the batches taken so far."""
         copies = self._copies.get(log_id, [])
         while True:
@@ -419,19 +421,21 @@ class Salvage:
             assert found is not None, "it was valid a moment ago"
             yield from self._take(found, parse(found.batch))
 
-    def _take(self, found: Frame, envelope: Envelope) -> list[Rescued]:
+    def _take(self, found: Frame, envelope: Envelope) -> list[SalvagedBatch]:
         """Return a batch, after a filler if offsets before it are missing."""
         log_id, epoch = found.log_id, envelope.leader_epoch
         rescued = self._filled(log_id, self.ends.get(log_id, 0), envelope.base_offset, epoch)
         flags = found.flags & frame.RELOCATED
-        rescued.append(Rescued(log_id, envelope.base_offset, epoch, self._sealed(log_id, envelope, found.batch), flags))
+        rescued.append(
+            SalvagedBatch(log_id, envelope.base_offset, epoch, self._sealed(log_id, envelope, found.batch), flags)
+        )
         self.ends[log_id] = envelope.last_offset + 1
         self._latest[log_id] = max(self._latest.get(log_id, -1), envelope.max_timestamp)
         self.batches += 1
         self.records += rescued[-1].batch.count
         self.bytes += found.length
         if log_id == CATALOG_LOG:
-            self._unlearned.append((envelope, found.batch))
+            self._pending_facts.append((envelope, found.batch))
         return rescued
 
     def _sealed(self, log_id: int, envelope: Envelope, data: bytes) -> SealedBatch:
@@ -446,7 +450,7 @@ class Salvage:
         epochs = self._epochs.get(log_id, {})
         return any(epoch > envelope.leader_epoch and first <= envelope.last_offset for epoch, first in epochs.items())
 
-    def _filled(self, log_id: int, first: int, end: int, epoch: int) -> list[Rescued]:
+    def _filled(self, log_id: int, first: int, end: int, epoch: int) -> list[SalvagedBatch]:
         """Return fillers for the lost offsets [first, end)."""
         if first >= end:
             return []
@@ -456,13 +460,13 @@ class Salvage:
         while first < end:
             count = min(end - first, MAX_OFFSETS)
             filler = native.encode([], base_timestamp=self._latest.get(log_id, -1), last_offset_delta=count - 1)
-            fillers.append(Rescued(log_id, first, epoch, filler))
+            fillers.append(SalvagedBatch(log_id, first, epoch, filler))
             first += count
         return fillers
 
     # Headers within the damage
 
-    def _claim(self, data: memoryview | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
+    def _read_damaged_headers(self, data: memoryview | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
         """Read the headers within a damaged range. Return whether a commit ended within it, and whether one ended at
         its end; None where that is not known.
         """
@@ -480,9 +484,9 @@ class Salvage:
             commits.append(bool(flags & frame.COMMIT))
             at += frame.padded_size(length)
         is_explained = at in (end, end - frame.HEADER_SIZE)  # the segment's END may be in it
-        believed = [self._trust_header(*claim) for claim in claims]
-        if not (is_explained and all(believed)):
-            self.unplaced = True
+        trusted = [self._trust_header(*claim) for claim in claims]
+        if not (is_explained and all(trusted)):
+            self.has_unknown_losses = True
             return None, None
         return any(commits) or not commits, not commits or commits[-1]
 
@@ -498,17 +502,17 @@ class Salvage:
 
     # The catalog
 
-    def _learn(self, envelope: Envelope, data: bytes) -> None:
+    def _read_facts(self, envelope: Envelope, data: bytes) -> None:
         """Read the facts in a batch of log 0."""
         columns = native.decode(envelope, memoryview(data)[BATCH_HEADER_SIZE:])
         for offset, key, value in zip(columns.offsets, columns.keys, columns.values, strict=True):
             if key:
                 fact = tuple(msgpack.unpackb(key))
-                self.facts[fact], self._learned[fact] = value, offset
+                self.facts[fact], self._fact_offsets[fact] = value, offset
                 if fact[0] == "topic" and value:
                     self._owners.add(fact[1], msgpack.unpackb(value)["logs"])
 
-    def closing(self) -> list[list[Rescued]]:
+    def closing(self) -> list[list[SalvagedBatch]]:
         """Return the last commits: fillers for the lost ends of logs, and the facts about all losses."""
         self.lost = [one for one in self.lost if not self._is_before_start(one)]
         restored = self._restored()  # after this, `_is_deleted` is right
@@ -537,7 +541,7 @@ class Salvage:
         closing = list(fillers)
         for start in range(0, len(facts), FACTS_PER_BATCH):
             some = catalog.batch_of(facts[start : start + FACTS_PER_BATCH])
-            closing.append(Rescued(CATALOG_LOG, end + start, NEW_EPOCH, some))
+            closing.append(SalvagedBatch(CATALOG_LOG, end + start, NEW_EPOCH, some))
         return [closing] if closing else []
 
     def _is_before_start(self, missing: Lost) -> bool:
@@ -551,7 +555,7 @@ class Salvage:
 
     def _is_deleted(self, log_id: int) -> bool:
         """Return whether log 0 is undamaged, and no topic has this log."""
-        if log_id < FIRST_USER_LOG or self.unplaced or any(one.log_id == CATALOG_LOG for one in self.lost):
+        if log_id < FIRST_USER_LOG or self.has_unknown_losses or any(one.log_id == CATALOG_LOG for one in self.lost):
             return False
         extents = [msgpack.unpackb(value)["logs"] for key, value in self.facts.items() if key[0] == "topic" and value]
         return not any(first <= log_id < first + count for logs in extents for first, count in logs)
@@ -562,10 +566,10 @@ class Salvage:
         Records before log 0's start have no effect, because the cleaner has rewritten the live ones after it. If some
         of those rewrites are lost, the older records replace them. Otherwise they are dropped.
         """
-        told = self.facts.get(("log_start", CATALOG_LOG))
-        start = msgpack.unpackb(told)[0] if told else 0
-        old = {fact: self.facts[fact] for fact, offset in self._learned.items() if offset < start}
-        end = self._learned.get(("log_start", CATALOG_LOG), 0)
+        stored = self.facts.get(("log_start", CATALOG_LOG))
+        start = msgpack.unpackb(stored)[0] if stored else 0
+        old = {fact: self.facts[fact] for fact, offset in self._fact_offsets.items() if offset < start}
+        end = self._fact_offsets.get(("log_start", CATALOG_LOG), 0)
         if any(one.log_id == CATALOG_LOG and one.first < end for one in self.lost):
             return [(fact, msgpack.unpackb(value)) for fact, value in old.items() if value]
         for fact in old:

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from kafkalite.errors import CorruptRecordError
 from kafkalite.model import Progress
 from kafkalite.storage.engine import open_engine
-from kafkalite.storage.index.stale_rows import Removed
+from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import replacement, segment
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.repair import repair
-from kafkalite.storage.repair.lost_outcomes import Rescued
+from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
 
@@ -59,7 +59,7 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
     if place.is_directory:
         return VacuumReport(before, before)
     removed = _removed(place)
-    with repair.alone(place) as release, repair.new_store(place) as work:
+    with repair.exclusive_access(place) as release, repair.new_store(place) as work:
         replacement.remove_vacuumed(place)
         _rewrite(place, work, Salvage(place, progress=progress), removed)
         if disk.path_size(work.file) + segment.FIRST_SIZE >= before:  # its first opening adds a segment
@@ -70,20 +70,20 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
     return VacuumReport(before, disk.path_size(place.file))
 
 
-def _removed(place: Place) -> Removed:
+def _removed(place: Place) -> StaleRows:
     """Return what was removed from a store. Opening it also flushes its last records, and finds the journal's end."""
     engine = open_engine(place.path, create=False, read_only=False, durability=None, settings={})
     try:
         with engine.reading, engine.snapshot() as transaction:
-            return Removed(transaction)
+            return StaleRows(transaction)
     finally:
         engine.close()
 
 
-def _rewrite(place: Place, work: Place, salvage: Salvage, removed: Removed) -> None:
+def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows) -> None:
     """Write the store's contents to another path, and read them back."""
 
-    def is_live(one: Rescued) -> bool:
+    def is_live(one: SalvagedBatch) -> bool:
         end = one.base_offset + one.batch.last_offset_delta + 1
         return not removed.is_deleted(one.log_id) and end > removed.starts.get(one.log_id, 0)
 
@@ -91,4 +91,4 @@ def _rewrite(place: Place, work: Place, salvage: Salvage, removed: Removed) -> N
     problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
     if problems:
         raise CorruptRecordError(f"{place.path} is damaged: {problems[0]}; nothing was changed: repair it first")
-    repair.prove(work)
+    repair.verify_new_store(work)

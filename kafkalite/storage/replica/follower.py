@@ -30,7 +30,7 @@ from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.recovery import End, delete_batches, sealed
+from kafkalite.storage.recovery import JournalEnd, delete_batches, sealed
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -39,7 +39,7 @@ HEAD_SIZE: Final = frame.HEADER_SIZE
 class _Part(NamedTuple):
     """A frame or a segment's header that the index does not have yet."""
 
-    end: End
+    end: JournalEnd
     frame: Frame | None = None
     header: Header | None = None
 
@@ -48,7 +48,7 @@ class _Part(NamedTuple):
         return self.frame is None or self.frame.is_commit
 
 
-class Follower:
+class FollowerJournal:
     """The tail of one replica. `on_progress` is called again and again during a long transaction."""
 
     def __init__(self, engine: Engine, on_progress: Callable[[], object] = bool) -> None:
@@ -57,7 +57,7 @@ class Follower:
         self._journal = engine.journal
         self._parts: deque[_Part] = deque()
         positions = engine.index.positions()
-        self.published = self.end = End(positions.tail, positions.chain)
+        self.published = self.end = JournalEnd(positions.tail, positions.chain)
         """Where the index ends, and where the journal ends."""
         self._indexed = (-1, frozenset[int]())
         """The logs with a key index, as of an end of the catalog."""
@@ -87,11 +87,11 @@ class Follower:
             header = self._journal.header(segment.number_of(self.end.position) + 1)
         except CorruptRecordError:
             header = None
-        bound = None if header is None else End(header.predecessor, header.predecessor_chain)
+        bound = None if header is None else JournalEnd(header.predecessor, header.predecessor_chain)
         group: list[_Part] = []
         if self.end != bound:
             for found in self._journal.frames(*self.end):
-                group.append(_Part(End(found.end, found.chain), found))
+                group.append(_Part(JournalEnd(found.end, found.chain), found))
                 if found.is_commit:
                     self._add(group)
                     group = []
@@ -99,7 +99,7 @@ class Follower:
                         break
         if header is None or self.end != bound:
             return False
-        self._add([_Part(End(header.start, header.checksum), header=header)])
+        self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
         return True
 
     def _add(self, parts: Sequence[_Part]) -> None:
@@ -112,7 +112,7 @@ class Follower:
         """The epoch in which the journal's last segment began."""
         return self._journal.header(segment.number_of(self.end.position)).era
 
-    def boundaries(self) -> list[End]:
+    def boundaries(self) -> list[JournalEnd]:
         """Return the positions at which the journal can be truncated, from the published position to its end."""
         return [self.published, *(part.end for part in self._parts if part.is_boundary)]
 
@@ -147,14 +147,16 @@ class Follower:
             if found is None or found.previous != end.chain or segment.byte_of(found.end) > self._size:
                 raise self._refused(end.position)
             at += found.end - found.position
-            end = End(found.end, found.chain)
+            end = JournalEnd(found.end, found.chain)
             parts.append(_Part(end, found))
         if parts and not parts[-1].is_boundary:
             raise self._refused(end.position)
         return parts
 
     def _refused(self, position: int) -> CorruptRecordError:
-        return CorruptRecordError(f"bytes for {position:#x} do not follow the journal, which ends at {self.end[0]:#x}")
+        return CorruptRecordError(
+            f"bytes for {position:#x} do not follow the journal, which ends at {self.end.position:#x}"
+        )
 
     def begin(self, era: int) -> None:
         """Start this replica's first segment as the leader of epoch `era`."""
@@ -174,7 +176,7 @@ class Follower:
         self._journal.forget(header.number)
         self._journal.begin_segment(header)
         self._journal.flush(header.start, header.start)
-        self._add([_Part(End(header.start, header.checksum), header=header)])
+        self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
         self._announce()
 
     def _announce(self) -> None:
@@ -226,7 +228,7 @@ class Follower:
         for _ in parts:
             self._parts.popleft()
         self.published = parts[-1].end
-        self._engine.wakeup.poke({part.frame.log_id for part in parts if part.frame and part.frame.length})
+        self._engine.wakeup.notify({part.frame.log_id for part in parts if part.frame and part.frame.length})
         if spare is None and segment.byte_of(self.published.position) > self._size >> 1:
             self._engine.prepare_later()
 
@@ -298,8 +300,8 @@ class Follower:
             logs = frozenset(key_index.log_ids(transaction))
             if known >= 0 and logs - before:
                 for log_id in logs - before:
-                    key_index.forget(transaction, log_id, self._on_progress)  # rows of an earlier index
-                key_index.Builder(self._journal, sorted(logs - before), on_progress=self._on_progress).finish(
+                    key_index.delete_log_rows(transaction, log_id, self._on_progress)  # rows of an earlier index
+                key_index.KeyIndexBuilder(self._journal, sorted(logs - before), on_progress=self._on_progress).finish(
                     transaction
                 )
             self._indexed = catalog, logs

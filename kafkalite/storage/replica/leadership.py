@@ -37,7 +37,7 @@ class Leadership(Protocol):
         """Step down because a confirmed commit could not be indexed, so that the next leader indexes it."""
 
 
-class Follows:
+class NotLeader:
     """The leadership of a process that does not lead: it refuses every append."""
 
     def __init__(self, place: Path, run: Path | None) -> None:

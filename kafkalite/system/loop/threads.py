@@ -3,17 +3,17 @@
 There are few threads. They start when they are needed, and all tasks share them, so a task that waits costs none. A
 thread finishes its work even if the task that requested it is canceled.
 
-    COMMITS   what takes a lock of the store for a moment: appends, flushes, the catalog
-    CHORES    what may take minutes, and must not delay commits
-    GROUPS    a single one, for the groups of a server: one thing after another
-    CALLBACKS steps of groups with callbacks: they wait for the loop, whose callback may wait for a commit
-    READS     look-ups, which never wait for a writer
+    COMMITS      what takes a lock of the store for a moment: appends, flushes, the catalog
+    MAINTENANCE  what may take minutes, and must not delay commits
+    GROUPS       a single one, for the groups of a server: one thing after another
+    CALLBACKS    steps of groups with callbacks: they wait for the loop, whose callback may wait for a commit
+    READS        look-ups, which never wait for a writer
 
 A server has more pools, so that no kind of request can occupy the threads of another (see `server.limits`):
 
-    APPENDS   a single one, for the batches of all producers
-    SCANS     large requests that only read, and listings
-    LOGINS    password hashes, for peers that have not logged in
+    APPENDS      a single one, for the batches of all producers
+    SCANS        large requests that only read, and listings
+    LOGINS       password hashes, for peers that have not logged in
 """
 
 import asyncio
@@ -27,14 +27,14 @@ from kafkalite.system.background import BackgroundThread
 T = TypeVar("T")
 
 COMMITS: Final = "kafkalite-aio"
-CHORES: Final = "kafkalite-aio-chores"
+MAINTENANCE: Final = "kafkalite-aio-chores"
 GROUPS: Final = "kafkalite-groups"
 CALLBACKS: Final = "kafkalite-aio-callbacks"
 READS: Final = "kafkalite-aio-reads"
 APPENDS: Final = "kafkalite-appends"
 SCANS: Final = "kafkalite-scans"
 LOGINS: Final = "kafkalite-logins"
-SIZES: Final = {COMMITS: 4, CHORES: 2, GROUPS: 1, CALLBACKS: 64, READS: 4, APPENDS: 1, SCANS: 2, LOGINS: 1}
+SIZES: Final = {COMMITS: 4, MAINTENANCE: 2, GROUPS: 1, CALLBACKS: 64, READS: 4, APPENDS: 1, SCANS: 2, LOGINS: 1}
 
 
 class Threads:
@@ -75,7 +75,7 @@ class Threads:
             pool.shutdown(wait=waits)
 
 
-class OwnThread:
+class DedicatedThread:
     """A dedicated thread that runs long blocking calls in order. It exits when idle."""
 
     def __init__(self) -> None:
@@ -97,10 +97,10 @@ class OwnThread:
 
 async def outcome(done: "Future[T]") -> T:
     """Wait in the loop for a thread's result. Canceling this does not stop the thread."""
-    return await _known(done)
+    return await _wrap_future(done)
 
 
-def _known(done: "Future[T]") -> "asyncio.Future[T]":
+def _wrap_future(done: "Future[T]") -> "asyncio.Future[T]":
     """Wrap a thread's result in a future of the running event loop."""
     loop = asyncio.get_running_loop()
     known: asyncio.Future[T] = loop.create_future()
@@ -121,7 +121,7 @@ def _known(done: "Future[T]") -> "asyncio.Future[T]":
 async def settled(done: "Future[T]") -> T:
     """Like `outcome`, but defer a cancellation until the work completes. Any error becomes its cause."""
     cancelled: asyncio.CancelledError | None = None
-    known = _known(done)
+    known = _wrap_future(done)
     while not known.done():
         try:
             await asyncio.wait([known])

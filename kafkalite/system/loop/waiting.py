@@ -20,7 +20,7 @@ what a check takes, so the wake-ups of other tasks cannot make it occupy the loo
 """
 
 
-class Watch:
+class LogWatcher:
     """The tasks of one loop that wait for one store."""
 
     def __init__(self, new_sleeper: Callable[[], Sleeper], loop: asyncio.AbstractEventLoop) -> None:
@@ -68,7 +68,7 @@ class Watch:
         if self._sleeper is None:
             self._sleeper = sleeper = self._new_sleeper()
             if sleeper.receiver is not None:
-                self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._poked, sleeper))
+                self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._on_wakeup, sleeper))
         self._waiting += 1
         return self._sleeper
 
@@ -92,7 +92,7 @@ class Watch:
             timer.cancel()
             self._asleep.discard(asleep)
 
-    def _poked(self, sleeper: Sleeper) -> None:
+    def _on_wakeup(self, sleeper: Sleeper) -> None:
         sleeper.drain()
         self.wake_all()
 

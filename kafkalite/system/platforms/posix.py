@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from kafkalite.system.access import Access, Need
+from kafkalite.system.access import FileAccess, RequiredPermission
 
 assert sys.platform != "win32"
 
@@ -136,7 +136,7 @@ def is_read_only_mount(path: Path) -> bool:
     return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
-def how_to_grant(needs: Sequence[Need]) -> str:
+def how_to_grant(needs: Sequence[RequiredPermission]) -> str:
     group, uid, note = _name(grp.getgrgid, os.getegid()), os.geteuid(), ""
     commands: dict[str, list[str]] = {}
     for path, mode, is_recursive in needs:
@@ -155,7 +155,7 @@ def how_to_grant(needs: Sequence[Need]) -> str:
     return f"As root, run `{script}`{note}"
 
 
-def grant(fd: int, access: Access) -> None:
+def grant(fd: int, access: FileAccess) -> None:
     with contextlib.suppress(OSError):
         os.fchown(fd, -1 if os.geteuid() else access.uid, access.gid)
     status = os.fstat(fd)
@@ -166,7 +166,7 @@ def grant(fd: int, access: Access) -> None:
         os.fchmod(fd, mode)
 
 
-def grant_all(path: Path, access: Access, directory: int | None = None) -> None:
+def grant_all(path: Path, access: FileAccess, directory: int | None = None) -> None:
     with contextlib.suppress(OSError):  # gone, or another user's
         status = os.stat(path, dir_fd=directory, follow_symlinks=False)
         is_directory = stat.S_ISDIR(status.st_mode)
@@ -202,7 +202,7 @@ class Fifo:
         return os.read(self.fileno(), size)
 
 
-def listen(directory: int, name: str, access: Access) -> Fifo:
+def listen(directory: int, name: str, access: FileAccess) -> Fifo:
     os.mkfifo(name, 0o600, dir_fd=directory)
     fifo = Fifo(directory, name)
     grant(fifo.fileno(), access)

@@ -21,7 +21,7 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPWSTR
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kafkalite.system.access import Access, Need
+from kafkalite.system.access import FileAccess, RequiredPermission
 
 if TYPE_CHECKING:
     import socket
@@ -351,7 +351,7 @@ def is_read_only_mount(path: Path) -> bool:
     return False
 
 
-def how_to_grant(needs: Sequence[Need]) -> str:
+def how_to_grant(needs: Sequence[RequiredPermission]) -> str:
     commands = []
     for path, mode, _ in needs:
         rights = ("(OI)(CI)" if path.is_dir() else "") + ("M" if mode & os.W_OK else "RX")
@@ -361,11 +361,11 @@ def how_to_grant(needs: Sequence[Need]) -> str:
     return f"As an administrator, run `{' & '.join(commands)}`"
 
 
-def grant(_fd: int, _access: Access) -> None:
+def grant(_fd: int, _access: FileAccess) -> None:
     pass
 
 
-def grant_all(_path: Path, _access: Access) -> None:
+def grant_all(_path: Path, _access: FileAccess) -> None:
     pass
 
 
@@ -406,7 +406,7 @@ def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:
 # Wake-ups: a UDP socket on the loopback interface, and a file that contains its port
 
 
-def listen(directory: int, name: str, _access: Access) -> "socket.socket":
+def listen(directory: int, name: str, _access: FileAccess) -> "socket.socket":
     import socket  # noqa: PLC0415  (needed only for waiting and waking)
 
     with contextlib.ExitStack() as on_error:

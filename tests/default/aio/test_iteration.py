@@ -191,7 +191,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
         patch.setattr(wakeup, "MAX_SLEEP", 0.01)
         async with aio.connect(path) as store:
             topic = await store.topic("t")
-            patch.setattr(engine_of(store._sync).wakeup, "poke", lambda _: None)
+            patch.setattr(engine_of(store._sync).wakeup, "notify", lambda _: None)
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await turns(3)
             await topic.append(b"1")

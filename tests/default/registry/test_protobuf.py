@@ -17,7 +17,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 import kafkalite
 from kafkalite.cli import cli
-from kafkalite.formats.protobuf.descriptors import Loaded
+from kafkalite.formats.protobuf.descriptors import LoadedSchema
 from kafkalite.registry import Registry, protobuf
 from tests.default.console.kit import api_of
 from tests.kit.protobuf import PROTO3, compiled, message_class
@@ -112,18 +112,20 @@ def test_a_missing_import_and_an_incompatible_change_are_refused(shop: Any, clie
     ],
 )
 def test_compatibility(old: str, new: str, problem: str | None) -> None:
-    found = protobuf.difference(*(Loaded(None, compiled(f"{PROTO3} message M {{ {body} }}")) for body in (new, old)))
+    found = protobuf.difference(
+        *(LoadedSchema(None, compiled(f"{PROTO3} message M {{ {body} }}")) for body in (new, old))
+    )
     assert found is None if problem is None else problem in (found or "")
 
 
 def test_required_fields_and_the_types_of_imports_are_compared() -> None:
     optional, required = (
-        Loaded(None, compiled(f'syntax = "proto2"; message M {{ {label} int32 a = 1; }}'))
+        LoadedSchema(None, compiled(f'syntax = "proto2"; message M {{ {label} int32 a = 1; }}'))
         for label in ("optional", "required")
     )
     assert protobuf.difference(optional, required) is None
     assert "may omit" in (protobuf.difference(required, optional) or "")
-    old, new = (Loaded(None, compiled(SHOP, city=CITY.replace("string", kind))) for kind in ("string", "double"))
+    old, new = (LoadedSchema(None, compiled(SHOP, city=CITY.replace("string", kind))) for kind in ("string", "double"))
     assert (protobuf.difference(new, old) or "").startswith("geo.City: field 1")
 
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kafkalite.replication.in_sync import InSync, Progress, after_takeover
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 
 MIN_IN_SYNC = 2
 MAX_MACHINES = 5
@@ -64,7 +64,7 @@ class Host:
     """The nonce of its last request to etcd."""
     record: Record | None = None
     revision: int = 0
-    rules: InSync = field(default_factory=lambda: InSync("", (), End(0, 0), End(0, 0)))
+    rules: InSync = field(default_factory=lambda: InSync("", (), JournalEnd(0, 0), JournalEnd(0, 0)))
     sessions: dict[int, tuple[float, Copy]] = field(default_factory=dict)
     """As a leader: the connection to each other host, and its copy."""
     reads: list[tuple[int, int]] = field(default_factory=list)
@@ -157,7 +157,7 @@ class World:
             if is_written:
                 host.role, host.epoch, host.sessions, host.reads = "leader", record.epoch, {}, []
                 host.log.append((record.epoch, "begins"))
-                host.rules = InSync(host.copy, (), End(len(host.log), 0), End(host.published, 0))
+                host.rules = InSync(host.copy, (), JournalEnd(len(host.log), 0), JournalEnd(host.published, 0))
         elif not is_written and record.term != host.term:
             host.restart(self.draw)
         if host.role == "leader":
@@ -302,7 +302,7 @@ class World:
     def publish(self, host: Host, _: Host) -> None:
         first = max(host.published + 1, host.rules.found.position)
         ends = range(len(host.log), first - 1, -1) if host.role == "leader" else ()
-        if end := next((end for end in ends if host.rules.publish(End(end, 0))), 0):
+        if end := next((end for end in ends if host.rules.publish(JournalEnd(end, 0))), 0):
             is_same = self.published[:end] == host.log[: min(end, len(self.published))]
             assert is_same or self.is_forced, "published bytes changed"
             host.published = end

@@ -1,14 +1,14 @@
 """The rules of the in-sync replicas at their boundaries. `model` runs them together, in random order."""
 
 from kafkalite.replication.in_sync import InSync, Progress, after_takeover
-from kafkalite.storage.recovery import End
+from kafkalite.storage.recovery import JournalEnd
 
-END = End(20, 0)
+END = JournalEnd(20, 0)
 
 
 def leader(in_sync: str, **positions: int) -> InSync:
     """The leader `a`, which took over with a journal that ends at 20 and is published up to 10."""
-    rules = InSync("a", list(in_sync), END, End(10, 0))
+    rules = InSync("a", list(in_sync), END, JournalEnd(10, 0))
     rules.followers = {copy: Progress(copy, position) for copy, position in positions.items()}
     return rules
 

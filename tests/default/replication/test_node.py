@@ -44,8 +44,8 @@ from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.versions import own_versions
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage.journal import segment
-from kafkalite.storage.recovery import End
-from kafkalite.storage.replica.follower import Follower
+from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
@@ -166,7 +166,9 @@ def test_a_leader_that_fails_to_step_down_keeps_its_commits(
     lead(node)
     until(lambda: node.is_leading)
     store.topic("t").append(b"acknowledged")
-    monkeypatch.setattr(node_module, "Follower", Mock(side_effect=[OSError("the disk failed"), Follower(node.engine)]))
+    monkeypatch.setattr(
+        node_module, "FollowerJournal", Mock(side_effect=[OSError("the disk failed"), FollowerJournal(node.engine)])
+    )
     assert node.leader is not None
     node.leader.stop("test")
     until(lambda: node.leader is None)
@@ -174,7 +176,7 @@ def test_a_leader_that_fails_to_step_down_keeps_its_commits(
 
 
 def test_a_leader_that_cannot_begin_leaves_the_lead_to_others(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Follower, "publish", Mock(side_effect=StoreFullError("the disk is full")))
+    monkeypatch.setattr(FollowerJournal, "publish", Mock(side_effect=StoreFullError("the disk is full")))
     lead(node)
     until(lambda: node.leader is None)
 
@@ -249,7 +251,7 @@ def test_a_long_step_of_a_follower_is_not_the_silence_of_its_leader(
 ) -> None:
     node._session = leader = Mock()
     leader.receive.side_effect = [Message(PING, 1), ConnectionError()]
-    monkeypatch.setattr(Follower, "publish", lambda *_: manual_clock.jump(HOUR))
+    monkeypatch.setattr(FollowerJournal, "publish", lambda *_: manual_clock.jump(HOUR))
     with pytest.raises(ConnectionError):
         node._follow(leader, 1)
     assert clock.monotonic() - node._heard[1] < node_module.SILENCE
@@ -333,12 +335,12 @@ def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
     store.topic("freed").delete_records({0: 2})
     peer, era = leader.peers[0], leader.record.epoch
     cases = [
-        (End(segment.position_of(1, segment.HEADER_SIZE), 1), 0, False),
-        (End(ends[2].position - 64, 1), era, False),
-        (End(ends[2].position - 64, 1), era - 1, True),
-        (End(ends[2].position + 4096, 1), era, True),
-        (End(ends[3].position, 1), era, True),
-        (End(ends[3].position + 64, 1), era, True),
+        (JournalEnd(segment.position_of(1, segment.HEADER_SIZE), 1), 0, False),
+        (JournalEnd(ends[2].position - 64, 1), era, False),
+        (JournalEnd(ends[2].position - 64, 1), era - 1, True),
+        (JournalEnd(ends[2].position + 4096, 1), era, True),
+        (JournalEnd(ends[3].position, 1), era, True),
+        (JournalEnd(ends[3].position + 64, 1), era, True),
     ]
     assert [peer._lacks(end, of_era, leader.rules.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]
 

@@ -32,7 +32,7 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk, locks
-from kafkalite.system.locks import Lock
+from kafkalite.system.locks import ProcessLock
 
 LOG = 16
 """The first log that users get."""
@@ -68,7 +68,7 @@ class Fault:
 
 
 @contextlib.contextmanager
-def held_elsewhere(lock: "Lock | threading.RLock") -> Iterator[None]:
+def held_elsewhere(lock: "ProcessLock | threading.RLock") -> Iterator[None]:
     """Another thread of this process holds the lock for the length of the block."""
     entered, leave = threading.Event(), threading.Event()
 
@@ -77,7 +77,7 @@ def held_elsewhere(lock: "Lock | threading.RLock") -> Iterator[None]:
         leave.wait(60)
 
     def run() -> None:
-        if isinstance(lock, Lock):
+        if isinstance(lock, ProcessLock):
             lock.holding(60, hold)
         else:
             with lock:
@@ -97,7 +97,7 @@ def held_elsewhere(lock: "Lock | threading.RLock") -> Iterator[None]:
 def busy(store: kafkalite.Store) -> Iterator[None]:
     """Another process is writing for the length of the block."""
     with engine_of(store).place.file.open("r+b", buffering=0) as file:
-        Lock("store's write", disk.lock_call(file.fileno(), locks.FIRST_BYTE + locks.WRITE)).take(60)
+        ProcessLock("store's write", disk.lock_call(file.fileno(), locks.FIRST_BYTE + locks.WRITE)).take(60)
         yield
 
 
@@ -116,7 +116,7 @@ def abandon_engine(engine: Engine) -> None:
     engine.wakeup.close()
     engine.member_files._directory = None  # Windows keeps an open directory
     opened = engine._opened
-    with engine._quiet():  # a killed process prepares no segment any more
+    with engine._pause_writers():  # a killed process prepares no segment any more
         opened.locks.close()
         opened.environment.close()
         opened.journal.close()

@@ -25,7 +25,7 @@ from kafkalite.storage.commit import NeedsSegment
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import ProducerState
-from kafkalite.storage.index.producers import SEQUENCE_LIMIT, known_batch, next_state
+from kafkalite.storage.index.producers import SEQUENCE_LIMIT, duplicate_offset, next_state
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import HEADER_SIZE
 from kafkalite.storage.snapshot import Snapshot
@@ -308,7 +308,7 @@ def test_the_state_of_a_producer_step_by_step() -> None:
     state: ProducerState | None = None
     for number in range(7):
         sealed = batch(b"x", producer_id=7, producer_epoch=0, base_sequence=number)
-        assert known_batch(state, sealed) is None
+        assert duplicate_offset(state, sealed) is None
         state = next_state(state, sealed, number * 10)
     assert state is not None
     assert [entry[2] for entry in state.batches] == [20, 30, 40, 50, 60]

@@ -86,7 +86,7 @@ class Interrupt:
                 raise KeyboardInterrupt
 
 
-# Fails as long as an interrupt between the index' commit and `_settle` appends a group twice, and one right after
+# Fails as long as an interrupt between the index' commit and `_mark_done` appends a group twice, and one right after
 # `_queue.append` leaves an operation in the queue whose owner was told that it was interrupted.
 @pytest.mark.parametrize("takes_all", [True, False])
 def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: Engine, takes_all: bool) -> None:

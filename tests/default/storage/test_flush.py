@@ -21,7 +21,7 @@ from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import State
+from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import clock, disk, locks
 from tests.default.storage.kit import (
     LOG,
@@ -125,7 +125,7 @@ def test_without_a_wait_for_the_disk_a_commit_is_visible_at_once(
         positions = engine_of(store).index.positions()
         assert positions.durable == positions.tail
         assert store.check().ok
-    assert state_of(path).state is State.SEALED
+    assert state_of(path).state is SuperblockState.SEALED
 
 
 def test_an_interval_store_is_flushed_by_the_keeper(path: Path, manual_clock: ManualClock) -> None:
@@ -233,7 +233,7 @@ def test_a_store_closed_while_its_disk_is_broken_goes_on_when_it_is_mended(path:
     with pytest.raises(StoreFailedError):
         store.close()
     bad_disk.broken = False
-    assert state_of(path).state is State.OPEN
+    assert state_of(path).state is SuperblockState.OPEN
     with kafkalite.connect(path) as store:
         assert values(store)[:1] == [b"good"]
         store.topic("t").append(b"after")
@@ -379,11 +379,11 @@ def test_a_full_disk_at_the_last_close_leaves_it_to_the_next_opener(path: Path) 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Flusher, "_change", full)
         store.close()
-    assert state_of(path).state is State.OPEN
+    assert state_of(path).state is SuperblockState.OPEN
     with kafkalite.connect(path) as store:
         assert values(store) == [b"x"]
         assert store.check().ok
-    assert state_of(path).state is State.SEALED
+    assert state_of(path).state is SuperblockState.SEALED
 
 
 def test_a_page_that_says_more_than_was_appended_is_not_believed(engine: Engine) -> None:
@@ -459,7 +459,7 @@ def test_frames_that_no_longer_verify_fail_the_store_and_a_new_era_begins(
     for _ in range(2):
         with pytest.raises(StoreFailedError, match="no longer verify"):
             topic.append(b"refused")
-    assert state_of(path).state is State.FAILED
+    assert state_of(path).state is SuperblockState.FAILED
     assert values(store) == [b"0", b"1", b"2"]
     copy = copied(path, tmp_path, "copy")
     with pytest.raises(StoreFailedError):

@@ -24,7 +24,7 @@ from kafkalite.storage import opening
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import State
+from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.default.storage.kit import Fault, Killed, abandon, abandon_at, copied, reboot, remount, state_of, values
 
@@ -143,13 +143,13 @@ def test_closing_leaves_journal_superblock_and_index(path: Path) -> None:
     assert names == (
         {"superblock", f"{1:020d}.segment", "index"} if path.is_dir() else {path.name, f"{path.name}-index"}
     )
-    assert state_of(path).state is State.SEALED
+    assert state_of(path).state is SuperblockState.SEALED
 
 
 def test_a_store_is_open_on_disk_before_anything_is_written(path: Path) -> None:
     filled(path)
     store = kafkalite.connect(path)
-    assert state_of(path).state is State.OPEN
+    assert state_of(path).state is SuperblockState.OPEN
     assert store.check().ok
     store.close()
 
@@ -159,10 +159,10 @@ def test_the_last_handle_of_a_process_closes(path: Path) -> None:
     assert engine_of(first) is engine_of(second)
     first.close()
     first.close()
-    assert state_of(path).state is State.OPEN
+    assert state_of(path).state is SuperblockState.OPEN
     assert second.check().ok
     second.close()
-    assert state_of(path).state is State.SEALED
+    assert state_of(path).state is SuperblockState.SEALED
 
 
 def test_opening_and_closing_interrupted_at_every_step_lose_nothing(path: Path) -> None:

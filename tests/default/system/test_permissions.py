@@ -13,7 +13,7 @@ from kafkalite.mirror import Mirror
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.repair.repair import repair
 from kafkalite.storage.repair.vacuum import vacuum
-from kafkalite.system.access import Access
+from kafkalite.system.access import FileAccess
 from kafkalite.system.permissions import of_directory_store
 from tests.default.storage.kit import flip, frames_of
 from tests.kit.table import for_each
@@ -103,15 +103,15 @@ def test_links_are_not_followed(tmp_path: Path) -> None:
 
 @for_each(
     [
-        (Access(0o755, 5, 5), Access(0o644, 5, 5), Access(0o644, 5, 5)),
-        (Access(0o700, 5, 5), Access(0o644, 5, 5), Access(0o600, 5, 5)),
-        (Access(0o2770, 5, 9), Access(0o644, 5, 5), Access(0o660, 5, 9)),
-        (Access(0o775, 5, 5), Access(0o600, 5, 5), Access(0o600, 5, 5)),
-        (Access(0o755, 5, 5), Access(0o660, 5, 9), Access(0o660, 5, 9)),
-        (Access(0o700, 5, 5), Access(0o660, 5, 5), Access(0o600, 5, 5)),
-        (Access(0o777, 0, 0), Access(0o644, 5, 5), Access(0o644, 5, 5)),
-        (Access(0o755, 5, 5), Access(0o644, 0, 0), Access(0o644, 5, 0)),
+        (FileAccess(0o755, 5, 5), FileAccess(0o644, 5, 5), FileAccess(0o644, 5, 5)),
+        (FileAccess(0o700, 5, 5), FileAccess(0o644, 5, 5), FileAccess(0o600, 5, 5)),
+        (FileAccess(0o2770, 5, 9), FileAccess(0o644, 5, 5), FileAccess(0o660, 5, 9)),
+        (FileAccess(0o775, 5, 5), FileAccess(0o600, 5, 5), FileAccess(0o600, 5, 5)),
+        (FileAccess(0o755, 5, 5), FileAccess(0o660, 5, 9), FileAccess(0o660, 5, 9)),
+        (FileAccess(0o700, 5, 5), FileAccess(0o660, 5, 5), FileAccess(0o600, 5, 5)),
+        (FileAccess(0o777, 0, 0), FileAccess(0o644, 5, 5), FileAccess(0o644, 5, 5)),
+        (FileAccess(0o755, 5, 5), FileAccess(0o644, 0, 0), FileAccess(0o644, 5, 0)),
     ]
 )
-def test_the_access_of_a_directory_store(directory: Access, superblock: Access, wanted: Access) -> None:
+def test_the_access_of_a_directory_store(directory: FileAccess, superblock: FileAccess, wanted: FileAccess) -> None:
     assert of_directory_store(directory, superblock) == wanted

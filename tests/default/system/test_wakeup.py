@@ -61,13 +61,13 @@ class Sleeper:
         assert self.answers == [True]
 
 
-@pytest.mark.real_time  # the manual clock ends a sleep without a poke
+@pytest.mark.real_time  # the manual clock ends a sleep without a notification
 def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
     sleepers = [Sleeper(wakeups[0], [16, 17]) for _ in range(3)]
     for sleeper in sleepers:
         sleeper.grow()
-    wakeups[1].poke([17])
+    wakeups[1].notify([17])
     for sleeper in sleepers:
         sleeper.join()
 
@@ -92,7 +92,7 @@ def test_the_time_allowed_runs_out(wakeups: tuple[Wakeup, Wakeup]) -> None:
 
 
 def test_a_poke_when_nobody_sleeps_is_no_harm(wakeups: tuple[Wakeup, Wakeup]) -> None:
-    wakeups[0].poke([16])
+    wakeups[0].notify([16])
     assert not wakeups[0].page.disarm(16)
 
 
@@ -114,7 +114,7 @@ class Between:
 def test_who_arms_while_another_looks_in_vain_is_not_forgotten() -> None:
     page = SharedPage(None)
     page.armed = Between(page.armed)  # type: ignore[assignment]
-    assert not page.disarm(16)  # of nobody, so nobody is poked
+    assert not page.disarm(16)  # of nobody, so nobody is notified
     assert page.disarm(16)
 
 
@@ -132,7 +132,7 @@ def test_the_entry_of_a_killed_process_is_removed(
 ) -> None:
     [entry] = tmp_path.rglob(leave_behind(wakeups[0], monkeypatch))
     wakeups[0].page.arm(16)
-    wakeups[1].poke([16])
+    wakeups[1].notify([16])
     assert not entry.exists()
 
 
@@ -145,7 +145,7 @@ def test_a_poke_writes_to_no_file_that_another_user_has_put_there(
     (tmp_path / "victim").write_text("unchanged")
     link(entry := directory / f"{disk.process_id()}-0.wake", tmp_path / "victim")
     wakeups[0].page.arm(16)
-    wakeups[1].poke([16])
+    wakeups[1].notify([16])
     assert entry.read_text() == "unchanged"
     entry.unlink()
 
@@ -153,19 +153,19 @@ def test_a_poke_writes_to_no_file_that_another_user_has_put_there(
 def test_an_entry_that_cannot_be_removed_is_no_error(
     wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The commit that pokes is done by then."""
+    """The commit that notifies is done by then."""
     for _ in range(2):
         leave_behind(wakeups[0], monkeypatch)
         wakeups[0].page.arm(16)
         with Injector(failing(errno.EIO, lasting=False), 1) as fault:
-            wakeups[1].poke([16])
+            wakeups[1].notify([16])
         assert fault.struck
         with Injector(failing(errno.EIO, lasting=False), 1) as fault:
             wakeups[0].sleeper().close()
         assert fault.struck
     monkeypatch.setattr(wakeup.native, "is_running", lambda _: False)
     wakeups[0].page.arm(16)
-    wakeups[1].poke([16])
+    wakeups[1].notify([16])
 
 
 def test_a_poke_without_a_descriptor_is_no_error(
@@ -177,7 +177,7 @@ def test_a_poke_without_a_descriptor_is_no_error(
     wakeups[0].page.arm(16)
     with monkeypatch.context() as patch:
         patch.setattr(disk, "names_in", refuse)
-        wakeups[1].poke([16])
+        wakeups[1].notify([16])
 
 
 def test_without_a_directory_it_polls() -> None:

@@ -271,14 +271,14 @@ class Impatient(Client):
 
     def _open(self) -> None:
         if self._recorder.client % 2 == 0:
-            Index.seen = _positions_of_all  # type: ignore[method-assign]
+            Index.visible_positions = _positions_of_all  # type: ignore[method-assign]
         super()._open()
 
     def alter(self) -> None:
         """Not the durability: without a flush to wait for there is nothing to show too early."""
 
 
-_positions = Index.seen
+_positions = Index.visible_positions
 
 
 def _positions_of_all(index: Index, transaction: Any) -> Any:

@@ -26,7 +26,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import State as StoreState
+from kafkalite.storage.journal.superblock import SuperblockState as StoreState
 from tests.default.storage.kit import abandon, abandon_at
 from tests.kit.ledger import LEDGER
 from tests.kit.power import (

@@ -240,13 +240,13 @@ def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeyp
     with damage.overwrite(file, end, file.read_bytes()[last.position & 0xFFFFFFFF : end]):
         assert len(frames_of(tmp_path / "s")) == len(frames) + 1
     monkeypatch.undo()
-    assert state_of(tmp_path / "s").state is superblock.State.OPEN
+    assert state_of(tmp_path / "s").state is superblock.SuperblockState.OPEN
 
 
 def test_canary_zeros_taken_for_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A scan that asks no witness loses what lies behind a lost block."""
     truth = small_store.make(tmp_path / "s", killed=True)
-    monkeypatch.setattr("kafkalite.storage.recovery.Scan._search", lambda *_: None)
+    monkeypatch.setattr("kafkalite.storage.recovery.JournalScan._search", lambda *_: None)
     file = tmp_path / "s" / f"{1:020d}.segment"
     with LEDGER.apart() as mine, damage.zero_block(file, SECTOR):
         assert outcome(truth, may_lose_from=len(truth.answers) - 1) == "wrong"

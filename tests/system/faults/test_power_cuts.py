@@ -507,7 +507,7 @@ def test_canary_a_superblock_before_the_segment_that_it_seals(workshop: Path) ->
     seal = next(
         number for number, change in enumerate(machine.changes)
         if change.kind == "write" and change.size == superblock.SLOT_SIZE
-        and (found := superblock.decode(change.data)) is not None and found.state is superblock.State.SEALED
+        and (found := superblock.decode(change.data)) is not None and found.state is superblock.SuperblockState.SEALED
     )  # fmt: skip
     late = max(number for number in range(seal) if machine.changes[number].kind == "flush")
     machine.changes.insert(seal + 1, machine.changes.pop(late))

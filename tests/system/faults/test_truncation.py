@@ -81,7 +81,7 @@ def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
 @pytest.mark.matrix
 def test_every_length_of_every_segment(truth: Truth) -> None:
     """Without its header the newest segment of a store that was not closed reads as a tail that disappeared."""
-    is_open = state_of(truth.path).state is superblock.State.OPEN
+    is_open = state_of(truth.path).state is superblock.SuperblockState.OPEN
     last = extents_of(truth.path)[-1]
     prefix = until_last_segment(truth) if is_open else None
     for file in small_store.journal_files(truth.path)[-2:]:
@@ -230,7 +230,7 @@ def test_a_cut_journal_from_end_to_end(
     if is_rebooted:
         reboot(monkeypatch)
     image = Image(truth.path, tmp_path / "vault")
-    is_open = state_of(truth.path).state is superblock.State.OPEN
+    is_open = state_of(truth.path).state is superblock.SuperblockState.OPEN
     for file in small_store.journal_files(truth.path):
         whole = file.stat().st_size
         for length in sorted(

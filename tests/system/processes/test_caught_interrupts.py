@@ -189,9 +189,9 @@ def test_a_store_is_flushed_at_its_interval_after_an_interrupt_at_any_moment(
             topic.append(b"v")
         topic.append(b"w")
         end = time.monotonic() + PATIENCE
-        while engine_of(store)._owes_flush and time.monotonic() < end:
+        while engine_of(store)._needs_flush and time.monotonic() < end:
             time.sleep(0.001)
-        assert not engine_of(store)._owes_flush, f"not flushed after an interrupt at {interrupt.where}"
+        assert not engine_of(store)._needs_flush, f"not flushed after an interrupt at {interrupt.where}"
         if interrupt.moments < at:
             break
         at += 1

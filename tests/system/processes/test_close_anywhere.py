@@ -103,7 +103,7 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
     [
         (iterate, "ConsumerGroup._settle"),
         (iterate, "MemberFiles.create"),
-        (iterate, "Lock.holding"),
+        (iterate, "ProcessLock.holding"),
         (copy, "ConsumerGroup._take"),
         (share, "Acquisitions.take"),
         (produce, "Producer._move_to_queue"),

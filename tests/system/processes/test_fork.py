@@ -221,7 +221,7 @@ def test_the_parents_locks_outlive_its_child(fork: Fork, board: Board, place: Pa
     found = superblock.read(fd, str(place))
     os.close(fd)
     assert found is not None
-    assert found.state is superblock.State.OPEN, "somebody sealed the store while the parent had it open"
+    assert found.state is superblock.SuperblockState.OPEN, "somebody sealed the store while the parent had it open"
     board[GO] = 1
     parent.wait_stopped()
     error = fork(send_in_vain, place).result()

@@ -48,7 +48,7 @@ from kafkalite.replication import node as node_module
 from kafkalite.replication.host import Host, ask
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.configs import BROKER
-from kafkalite.storage.replica.follower import Follower
+from kafkalite.storage.replica.follower import FollowerJournal
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
@@ -219,14 +219,14 @@ def test_another_host_leads_if_the_disk_of_the_leader_is_full(
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     monkeypatch.setattr(node_module, "SILENCE", 3.0)
-    begin = Follower.begin
+    begin = FollowerJournal.begin
 
-    def fail(follower: Follower, era: int) -> None:
+    def fail(follower: FollowerJournal, era: int) -> None:
         if follower._engine.place.path == tmp_path / "a":
             raise StoreFullError("the disk is full")
         begin(follower, era)
 
-    monkeypatch.setattr(Follower, "begin", fail)
+    monkeypatch.setattr(FollowerJournal, "begin", fail)
     node = hosts.node("a")
     assert node.leader is not None
     node.leader.stop("the index could not be written")

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import State
+from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, state_of, values
 from tests.default.storage.test_opening import NAMES, content, filled, holds, rebuilds
@@ -27,7 +27,7 @@ os._exit(7)
 """
     with python(code, path) as child:
         assert child.wait() == 7
-    assert state_of(path).state is State.OPEN
+    assert state_of(path).state is SuperblockState.OPEN
     holds(path)
     assert rebuilds == []
 

@@ -14,7 +14,7 @@ from tests.default.cli.conftest import Run
 def password_is(path: Path, name: str, password: str) -> bool:
     with kafkalite.connect(path) as store:
         found = users.credentials(engine_of(store), name)
-    return found["SCRAM-SHA-256"].fits(password.encode(), "SCRAM-SHA-256")
+    return found["SCRAM-SHA-256"].matches(password.encode(), "SCRAM-SHA-256")
 
 
 def test_a_password_comes_from_standard_input_or_the_environment(

@@ -51,7 +51,7 @@ from kafkalite.formats.codec.internal_records import (
     decode,
     group_prefix,
 )
-from kafkalite.formats.codec.record import CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, Record
+from kafkalite.formats.codec.record import CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, InternalRecord
 from tests.kit.messages import some_fields
 from tests.kit.table import for_each
 
@@ -121,7 +121,7 @@ ONGOING = TransactionLog(
     start_timestamp_ms=-1,
 )
 
-CASES: dict[str, Record] = {
+CASES: dict[str, InternalRecord] = {
     "offset_bare": OFFSET,
     "offset_full": replace(OFFSET, offset=2**63 - 1, leader_epoch=7, metadata="é" * 100, topic_id=ONE),
     "offset_topic_id": replace(OFFSET, topic_id=ONE, leader_epoch=0),
@@ -309,7 +309,7 @@ def test_an_offset_that_expires_is_written_in_the_one_version_that_can_say_so() 
 
 
 @every_kind
-def test_a_tagged_field_has_a_number_of_its_own(kind: type[Record]) -> None:
+def test_a_tagged_field_has_a_number_of_its_own(kind: type[InternalRecord]) -> None:
     tags = [field.tag for field in fields_of(kind) if field.tag is not None]
     assert len(set(tags)) == len(tags)
 
@@ -322,14 +322,14 @@ def test_no_two_kinds_share_a_number() -> None:
 # There and back
 
 
-def record_of(kind: type[Record], seed: int) -> Any:
+def record_of(kind: type[InternalRecord], seed: int) -> Any:
     """Any record of this kind."""
     rng = random.Random(seed)
     return kind(**some_fields(rng, kind.key_table(), 0), **some_fields(rng, kind, kind.NEWEST))
 
 
 @given(st.sampled_from(KINDS), st.integers(0, 99))
-def test_what_was_written_is_read(kind: type[Record], seed: int) -> None:
+def test_what_was_written_is_read(kind: type[InternalRecord], seed: int) -> None:
     record = record_of(kind, seed)
     assert decode(record.LOG_ID, record.key(), record.value()) == record
 
@@ -375,7 +375,7 @@ def test_a_kind_that_is_not_known_is_kept_as_it_is(log_id: int, kind: int) -> No
 
 
 @for_each((kind, version) for kind in KINDS for version in (-1, 5, 32_767))
-def test_a_version_that_is_not_known_is_kept_as_it_is(kind: type[Record], version: int) -> None:
+def test_a_version_that_is_not_known_is_kept_as_it_is(kind: type[InternalRecord], version: int) -> None:
     record = next(record for record in CASES.values() if type(record) is kind)
     value = struct.pack(">h", version) + b"whatever"
     assert decode(kind.LOG_ID, record.key(), value) == Unknown(kind.LOG_ID, record.key(), value)
@@ -395,7 +395,7 @@ def test_the_first_version_of_a_transaction_has_no_tagged_fields() -> None:
 # What is damaged
 
 
-def answers(log_id: int, key: bytes, value: bytes) -> Record | Unknown | None:
+def answers(log_id: int, key: bytes, value: bytes) -> InternalRecord | Unknown | None:
     """What `decode` makes of it, None for a `CorruptRecordError`; any other error is the test's failure."""
     try:
         return decode(log_id, key, value)
@@ -448,7 +448,7 @@ def test_random_bytes_are_a_record_unknown_or_corrupt(
     log_id, kind = which
     bad = b"" if is_cut else struct.pack(">h", version)
     found = answers(log_id, struct.pack(">h", kind) + key, bad + value)
-    if isinstance(found, Record) and kind > 0:
+    if isinstance(found, InternalRecord) and kind > 0:
         assert found.key() == struct.pack(">h", kind) + key
 
 
@@ -540,7 +540,7 @@ def test_a_text_that_no_record_can_hold_is_refused(text: str) -> None:
         replace(CLASSIC, protocol_type=None),  # type: ignore[arg-type]
     ],
 )
-def test_a_value_outside_its_type_is_a_defect_of_the_caller(record: Record) -> None:
+def test_a_value_outside_its_type_is_a_defect_of_the_caller(record: InternalRecord) -> None:
     with pytest.raises(AssertionError):
         _ = record.key() + record.value()
 
@@ -560,7 +560,7 @@ def test_the_longest_text_is_written_and_read() -> None:
 
 
 def test_a_prefix_holds_the_keys_of_its_kind_and_group_and_no_others() -> None:
-    records: list[Record] = []
+    records: list[InternalRecord] = []
     for group in ("a", "ab", "", "ä"):
         records += [
             ConsumerGroupMetadata(group_id=group, epoch=1),
@@ -578,7 +578,7 @@ def test_a_prefix_holds_the_keys_of_its_kind_and_group_and_no_others() -> None:
 def test_the_longest_keys_fit_the_index() -> None:
     group = "g" * MAX_GROUP_ID_SIZE
     check_group_id(group)
-    longest: list[Record] = [
+    longest: list[InternalRecord] = [
         OffsetCommit(group_id=group, topic="t" * 249, partition=2**31 - 1, offset=0, commit_timestamp_ms=NOON),
         ConsumerGroupMemberMetadata(group_id=group, member_id="m" * MAX_MEMBER_ID_SIZE),
         ShareUpdate(group_id=group, topic_id=ONE, partition=0, snapshot_epoch=0, leader_epoch=0),

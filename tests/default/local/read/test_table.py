@@ -108,7 +108,7 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
     for _ in range(3):
         change(40)
         for log_id in topic._state.log_ids:
-            compact(engine_of(store), log_id, topic.settings, is_asked=True)
+            compact(engine_of(store), log_id, topic.settings, force=True)
         assert_unchanged()
     checkpoint.take(engine_of(store).index, engine_of(store).current_location(), lambda _: store.flush())
     change(20)

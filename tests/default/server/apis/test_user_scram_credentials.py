@@ -32,7 +32,7 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         added = admin.UserScramCredentialUpsertion("alice", admin.ScramCredentialInfo(SHA_512, 8192), b"secret")
         client.alter_user_scram_credentials([added])["alice"].result(60)
         assert store.admin.users() == ["alice", "root"]
-        assert users.credentials(engine_of(store), "alice")["SCRAM-SHA-512"].fits(b"secret", "SCRAM-SHA-512")
+        assert users.credentials(engine_of(store), "alice")["SCRAM-SHA-512"].matches(b"secret", "SCRAM-SHA-512")
         assert connected(server, "alice", "secret").list_topics(timeout=60).brokers
         found = client.describe_user_scram_credentials().result(60)
         assert {

@@ -170,7 +170,9 @@ def test_a_stranger_cannot_stay_by_asking_for_versions(client: WireClient) -> No
 def test_scram_shows_an_unknown_name_as_it_shows_a_user(store: kafkalite.Store) -> None:
     """Java's tools make salts of base 36, and 4096 iterations. Each mechanism has its own salt."""
     salts = {"SCRAM-SHA-256": b"abc123" * 4 + b"z", "SCRAM-SHA-512": b"xyz789" * 4 + b"a"}
-    users.change_user(engine_of(store), "alice", {one: users.derived(b"x", one, salts[one], 4096) for one in salts})
+    users.change_user(
+        engine_of(store), "alice", {one: users.derive_credential(b"x", one, salts[one], 4096) for one in salts}
+    )
 
     def shown(name: str) -> list[tuple[bytes, bytes]]:
         found = []

@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.common.acls import CLUSTER
-from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, Field, Fixed, Struct, Text, fields_of
+from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, FieldSpec, Fixed, Struct, Text, fields_of
 from kafkalite.model import ResourceType
 from kafkalite.protocol.api import Api
 from kafkalite.protocol.apis import APIS
@@ -70,7 +70,7 @@ def request_of(kind: type[Struct], version: int, topic_id: bytes) -> Struct:
     )
 
 
-def value_of(field: Field, kind: Any, version: int, topic_id: bytes) -> Any:
+def value_of(field: FieldSpec, kind: Any, version: int, topic_id: bytes) -> Any:
     if isinstance(kind, Array):
         item = value_of(field, kind.item, version, topic_id)
         return None if item is None else [item]

@@ -17,13 +17,13 @@ from kafkalite.storage.access import users
 def proof_is(store: kafkalite.Store, name: str, password: str) -> bool:
     found = users.credentials(engine_of(store), name)
     return set(found) == set(MECHANISMS) and all(
-        credential.fits(password.encode(), mechanism) for mechanism, credential in found.items()
+        credential.matches(password.encode(), mechanism) for mechanism, credential in found.items()
     )
 
 
 def test_keys_are_derived_as_the_standard_says() -> None:
     """The example of RFC 7677."""
-    found = users.derived(b"pencil", "SCRAM-SHA-256", b64decode("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
+    found = users.derive_credential(b"pencil", "SCRAM-SHA-256", b64decode("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
     nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
     messages = f"n=user,r={nonce[:20]},r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,c=biws,r={nonce}"
     signature = hmac.digest(found.server_key, messages.encode(), "sha256")

@@ -69,7 +69,7 @@ class History:
         self.added(name, offsets[0], [(key, value)])
 
     def clean(self) -> None:
-        cleaner_of(engine_of(self.store)).clean(is_asked=self.draw.random() < 0.5)
+        cleaner_of(engine_of(self.store)).clean(force=self.draw.random() < 0.5)
 
     def trim(self) -> None:
         name = self.draw.choice(("cut", "keyed"))

@@ -19,7 +19,7 @@ from kafkalite.formats.records.conversion import to_v2
 from kafkalite.formats.records.envelope import HEADER_SIZE, MAGIC_V2, TRANSACTIONAL, SealedBatch, parse, seal
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage.cleaner import compaction, published
-from kafkalite.storage.cleaner.compaction import Batch, Latest, compacted, rest_of
+from kafkalite.storage.cleaner.compaction import LogBatch, OffsetMap, compacted, filter_batch
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
@@ -52,25 +52,25 @@ class Log:
         self.batches.append(data)
         return data
 
-    def read(self) -> Iterator[Batch]:
+    def read(self) -> Iterator[LogBatch]:
         latest = -1
         for number, data in enumerate(self.batches):
             envelope = parse(data)
             latest = max(latest, envelope.max_timestamp)
-            yield Batch(BatchRow(envelope.last_offset, number, len(data), latest), envelope, data[HEADER_SIZE:])
+            yield LogBatch(BatchRow(envelope.last_offset, number, len(data), latest), envelope, data[HEADER_SIZE:])
 
     def compact(self, now_ms: int = NOW, remembered: Sequence[int] = ()) -> int:
         """Compact all that is decided; returns how many batches were replaced."""
-        latest = Latest()
+        latest = OffsetMap()
         for one in self.read():
             latest.add(one)
         end = latest.first_undecided()
         some = [one for one in self.read() if end is None or one.row.last_offset < end]
         if end is not None:
-            latest = Latest()
+            latest = OffsetMap()
             for one in some:
                 latest.add(one)
-        rests = (rest_of(one, latest, remembered, now_ms, 1000) for one in some)
+        rests = (filter_batch(one, latest, remembered, now_ms, 1000) for one in some)
         replaced = 0
         for copy in compacted(LOG, rests):
             data = copy.batch.prefix(copy.base_offset, 0) + copy.batch.fields + copy.batch.payload
@@ -146,7 +146,7 @@ def test_transactions_become_plain_records_once_they_are_decided() -> None:
 
 
 def test_the_values_of_an_undecided_transaction_are_not_kept_in_memory() -> None:
-    log, latest = Log(), Latest()
+    log, latest = Log(), OffsetMap()
     for number in range(20):
         log.add(keyed((b"%d" % number, bytes(1_000_000)), producer_id=7, producer_epoch=0, attributes=TRANSACTIONAL))
     tracemalloc.start()

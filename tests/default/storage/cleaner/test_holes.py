@@ -83,12 +83,12 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(disk, "on_step", refuse)
         store.delete_topic("gone")
-        manual_clock.advance(cleaner.LATER_SECONDS)
+        manual_clock.advance(cleaner.RETRY_SECONDS)
     assert used(path) > 6 * SEGMENT_BYTES
     assert store.check().ok
     (warning,) = warnings(caplog)
     assert "is mapped by another process" in warning
-    manual_clock.advance(cleaner.LATER_SECONDS)
+    manual_clock.advance(cleaner.RETRY_SECONDS)
     assert used(path) < 4 * SEGMENT_BYTES
 
 

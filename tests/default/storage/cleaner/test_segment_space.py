@@ -7,7 +7,7 @@ from pathlib import Path
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.cleaner.scheduler import cleaner_of
-from kafkalite.storage.cleaner.segment_space import Usage, worth_moving, worth_rewriting
+from kafkalite.storage.cleaner.segment_space import SegmentUsage, worth_moving, worth_rewriting
 from tests.default.storage.cleaner.test_cleaner import used
 from tests.default.storage.kit import copied, values
 
@@ -16,10 +16,10 @@ SEGMENT_BYTES = 512 * 1024
 
 def test_internal_records_are_written_anew_only_where_that_frees_much_more() -> None:
     sizes = {1: 1000, 2: 1000, 3: 1000}
-    usage = Usage(sizes, {2: 1}, {0: {1}, 1: {1, 2}})
+    usage = SegmentUsage(sizes, {2: 1}, {0: {1}, 1: {1, 2}})
     assert worth_rewriting(usage, {0: 100, 1: 100}) == {0, 1}
     assert worth_rewriting(usage, {0: 100, 1: 200}) == set()
-    assert worth_rewriting(Usage(sizes, {2: 1}, {0: {2}}), {0: 1}) == set(), "it would free nothing"
+    assert worth_rewriting(SegmentUsage(sizes, {2: 1}, {0: {2}}), {0: 1}) == set(), "it would free nothing"
 
 
 def test_segments_with_the_fewest_live_bytes_are_moved_until_enough_is_live() -> None:

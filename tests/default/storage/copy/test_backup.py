@@ -51,7 +51,7 @@ def entries(path: Path) -> set[str]:
 
 def prove(target: Path, expected: list[bytes | None], era: int = 0) -> None:
     """The backup opens without being rebuilt, and is sound; then it can be written, and is sound still."""
-    assert kit.state_of(target).state is superblock.State.SEALED
+    assert kit.state_of(target).state is superblock.SuperblockState.SEALED
     with kafkalite.connect(target, create=False, read_only=True) as made:
         assert era_of(made) == era
         assert made.check().ok

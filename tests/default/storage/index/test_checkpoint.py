@@ -66,7 +66,7 @@ def cut(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
 def rows(store: kafkalite.Store) -> dict[bytes, bytes]:
     """The rows of the index that are derived and have an effect, but for the segments: a recovery begins one."""
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
-        removed = recovery.Removed(transaction)
+        removed = recovery.StaleRows(transaction)
         found = {key: removed.effect(key, value) for key, value in transaction.cursor() if key[:1] in TABLES}
     return {key: value for key, value in found.items() if value is not None}
 
@@ -333,7 +333,7 @@ def test_a_key_whose_deletion_was_compacted_away_since_does_not_come_back(
     take(store)
     topic.append(None, key=b"gone")
     topic.append(b"3", key=b"other")
-    cleaner_of(engine_of(store)).clean(is_asked=True)
+    cleaner_of(engine_of(store)).clean(force=True)
     topic.alter(key_index=True)
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:

@@ -14,7 +14,7 @@ from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.repair import repair
 from kafkalite.system import disk
-from kafkalite.system.locks import Lock
+from kafkalite.system.locks import ProcessLock
 from tests.default.storage.kit import Killed, values
 
 
@@ -40,9 +40,9 @@ def replace(place: Place, at: str = "", action: Callable[[], object] = bool) -> 
             disk.on_step = None
             action()
 
-    with pytest.MonkeyPatch.context() as patch, repair.alone(place) as release:
+    with pytest.MonkeyPatch.context() as patch, repair.exclusive_access(place) as release:
         patch.setattr(disk, "on_step", on_step)
-        replacement.replace(place, repair.beside(place, ".kept"), release)
+        replacement.replace(place, repair.sibling_place(place, ".kept"), release)
 
 
 def kill() -> None:
@@ -127,14 +127,14 @@ def test_a_replacement_that_begins_after_connect_has_looked_for_one(
 
 
 def test_a_second_repair_that_waited_for_the_lock_gives_up(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    take = Lock.take
+    take = ProcessLock.take
 
-    def overtaken(lock: Lock, timeout: float) -> None:
-        monkeypatch.setattr(Lock, "take", take)
+    def overtaken(lock: ProcessLock, timeout: float) -> None:
+        monkeypatch.setattr(ProcessLock, "take", take)
         killed(place, "rename s.db")
         take(lock, timeout)
 
-    monkeypatch.setattr(Lock, "take", overtaken)
+    monkeypatch.setattr(ProcessLock, "take", overtaken)
     with pytest.raises(StoreBusyError, match="just replaced"):
         kafkalite.repair(place.path)
 

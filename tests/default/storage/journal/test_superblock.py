@@ -9,14 +9,14 @@ import pytest
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.journal import superblock
-from kafkalite.storage.journal.superblock import SIZE, SLOT_SIZE, State, Superblock
+from kafkalite.storage.journal.superblock import SIZE, SLOT_SIZE, Superblock, SuperblockState
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 
 EXAMPLE = Superblock(
-    State.SEALED,
+    SuperblockState.SEALED,
     7,
     bytes(range(16)),
     bytes(range(16, 32)),
@@ -46,8 +46,8 @@ def test_the_bytes_of_version_1() -> None:
     golden.compare(Path(__file__).parent / "golden" / "superblock.hex", hexdump(superblock.encode(EXAMPLE)))
 
 
-@pytest.mark.parametrize("state", State)
-def test_what_is_written_is_read(fd: int, state: State) -> None:
+@pytest.mark.parametrize("state", SuperblockState)
+def test_what_is_written_is_read(fd: int, state: SuperblockState) -> None:
     superblock.write(fd, EXAMPLE._replace(state=state))
     assert superblock.read(fd, "it") == EXAMPLE._replace(state=state)
 
@@ -55,7 +55,7 @@ def test_what_is_written_is_read(fd: int, state: State) -> None:
 def test_extreme_numbers_fit() -> None:
     most, half, id_ = 2**64 - 1, 2**32 - 1, b"\xff" * 16
     greatest = Superblock(
-        State.OPEN, most, id_, id_, most, most, most, most, half, half, most, most, most, most, most, most
+        SuperblockState.OPEN, most, id_, id_, most, most, most, most, half, half, most, most, most, most, most, most
     )  # fmt: skip
     assert superblock.decode(superblock.encode(greatest)) == greatest
 

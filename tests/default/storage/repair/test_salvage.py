@@ -53,10 +53,12 @@ def rows_of(path: Path) -> Rows:
     """What the journal of a store gives, by log, without the index."""
     found = state_of(path)
     journal = journal_of(path)
-    end = recovery.End(found.tail, found.tail_chain) if found.state is superblock.State.SEALED else None
+    end = (
+        recovery.JournalEnd(found.tail, found.tail_chain) if found.state is superblock.SuperblockState.SEALED else None
+    )
     rows: Rows = {}
     try:
-        for one in recovery.Scan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
+        for one in recovery.JournalScan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
             columns = batches.decode(one.batch)[1]
             for offset, *rest in zip(
                 columns.offsets, columns.timestamps_ms, columns.keys, columns.values, columns.headers, strict=True
@@ -215,7 +217,7 @@ def test_a_repair_that_is_wrong_is_found_out(
     elif broken == "fillers":  # tells of no loss
         monkeypatch.setattr(salvage, "_merged", lambda _: [])
     else:  # takes no header within the damage at its word, and does not say so
-        monkeypatch.setattr(salvage.Salvage, "_claim", lambda *_: (None, None))
+        monkeypatch.setattr(salvage.Salvage, "_read_damaged_headers", lambda *_: (None, None))
     with pytest.raises((AssertionError, kafkalite.KafkaliteError)):
         damage_and_repair_many(twin, tmp_path)
 

@@ -20,9 +20,9 @@ from kafkalite.storage.cleaner.segment_space import _relocate
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal import segment
-from kafkalite.storage.opening import new_copy
-from kafkalite.storage.recovery import End
-from kafkalite.storage.replica.follower import Follower
+from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import disk
@@ -34,8 +34,8 @@ PIECE = 10_000
 class Leader:
     """The least leadership: every follower must have a commit, or none is confirmed."""
 
-    def __init__(self, engine: Engine, epoch: int, *followers: Follower) -> None:
-        own = Follower(engine)
+    def __init__(self, engine: Engine, epoch: int, *followers: FollowerJournal) -> None:
+        own = FollowerJournal(engine)
         own.begin(epoch)
         own.publish(own.end.position)
         self.engine, self.followers, self.end, self.loses_answers = engine, followers, own.end, False
@@ -50,7 +50,7 @@ class Leader:
 
     def confirm(self, end: int, chain: int) -> None:
         self.engine.journal.flush(self.end.position, end)
-        self.end = End(end, chain)
+        self.end = JournalEnd(end, chain)
         self.ship()
         if self.loses_answers:
             raise OutcomeUnknownError("no answer")
@@ -80,7 +80,7 @@ def copies(tmp_path: Path) -> Iterator[list[Store]]:
     with contextlib.ExitStack() as stack:
         stores = [stack.enter_context(kafkalite.connect(tmp_path / name)) for name in "ab"]
         for store in stores:
-            engine_of(store).set_replica(new_copy(), 0)
+            engine_of(store).set_replica(new_replica_id(), 0)
         yield stores
         for store in stores:
             report = store.check()
@@ -96,7 +96,7 @@ def contents(store: Store) -> dict[str, list[tuple[int, int, object, object]]]:
 
 def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second)))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     topic = first.topic("t")
     for number in range(100):
         topic.append(bytes([number]) * 8000, key=bytes([number % 7]), partition=number % 2)  # rolls
@@ -119,7 +119,7 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
 
 def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store]) -> None:
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second), on_progress := Mock()))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second), on_progress := Mock()))
     topic = first.topic("keyed")
     for number in range(10):
         topic.append(b"x", key=bytes([number]))
@@ -130,7 +130,7 @@ def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store
 
 def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: list[Store]) -> None:
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second)))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     topic = first.topic("keyed", key_index=True, cleanup_policy="compact", delete_retention_ms=0)
     topic.append_many([b"1", b"2"], keys=[b"gone", b"kept"])
     topic.alter(key_index=False)
@@ -147,7 +147,7 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
 def test_copy_of_a_batch_that_was_removed_meanwhile_does_not_take_back_the_end_of_its_log(copies: list[Store]) -> None:
     """The leader's cleaner copies it, and the follower's has already deleted all rows of its log."""
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second)))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     topic = first.topic("trimmed")
     for _ in range(3):
         topic.append(bytes(400_000))  # each in a segment of its own
@@ -163,14 +163,14 @@ def test_copy_of_a_batch_that_was_removed_meanwhile_does_not_take_back_the_end_o
 
 def test_unconfirmed_commit_is_never_appended_again_and_the_next_leader_decides(copies: list[Store]) -> None:
     first, second = copies
-    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     first.topic("t").append(b"confirmed", partition=1)
     leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append(b"unconfirmed", partition=1)
     assert [one.value for one in first.topic("t").read(1)] == [b"confirmed"]
     engine_of(first).follow()
-    Leader(engine_of(second), 2, Follower(engine_of(first)))  # it has the commit, so the commit counts
+    Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))  # it has the commit, so the commit counts
     second.topic("t").append(b"after", partition=1)
     assert [one.value for one in first.topic("t").read(1)] == [b"confirmed", b"unconfirmed", b"after"]
     assert contents(first) == contents(second)
@@ -180,7 +180,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     copies: list[Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second)))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     topic = first.topic("t")
 
     steps: list[str] = []
@@ -194,7 +194,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     with pytest.raises(OutcomeUnknownError):
         topic.append(b"once", partition=1)
     monkeypatch.setattr(disk, "on_step", None)
-    Leader(engine_of(first), 2, Follower(engine_of(second)))
+    Leader(engine_of(first), 2, FollowerJournal(engine_of(second)))
     topic.append(b"after", partition=1)
     assert [one.value for one in second.topic("t").read(1)] == [b"once", b"after"]
     assert contents(first) == contents(second)
@@ -204,7 +204,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
     copies: list[Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = copies
-    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     topic = first.topic("keys")
     topic.append(b"early", key=b"a")
     sizes = [engine_of(store).index.map.size() for store in copies]
@@ -216,7 +216,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         snapshot.set_share_member(b"member", b"kept")
-        snapshot.write(key_index.Builder(engine_of(first).journal, state.log_ids).finish)
+        snapshot.write(key_index.KeyIndexBuilder(engine_of(first).journal, state.log_ids).finish)
         return catalog_changes._changed(snapshot, engine_of(first), state, 0, {"key_index": True})
 
     state = engine_of(first).topic("keys")
@@ -234,12 +234,12 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
 
 def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
     first, second = copies
-    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
     engine_of(first).follow()
-    own = Follower(engine_of(first))
+    own = FollowerJournal(engine_of(first))
     assert own.end.position > own.published.position
     Leader(engine_of(second), 2, own)
     second.topic("t").append(b"after", partition=1)
@@ -249,18 +249,18 @@ def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
 
 def test_a_cut_that_failed_is_finished_by_the_next_one(copies: list[Store], monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = copies
-    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
     engine_of(first).follow()
-    own = Follower(engine_of(first))
+    own = FollowerJournal(engine_of(first))
     with monkeypatch.context() as patch:
         patch.setattr(disk, "unlink", Mock(side_effect=OSError("the disk failed")))
         with pytest.raises(OSError, match="failed"):
             own.cut(own.published.position)
     own.cut(own.published.position)
-    assert Follower(engine_of(first)).end == own.end
+    assert FollowerJournal(engine_of(first)).end == own.end
     last = engine_of(first).journal.segments.extents()[-1]
     assert last.number == segment.number_of(own.end.position)
     Leader(engine_of(second), 2, own)
@@ -271,7 +271,7 @@ def test_an_append_that_failed_leaves_nothing_to_the_next_epoch(
     copies: list[Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = copies
-    follower = Follower(engine_of(second))
+    follower = FollowerJournal(engine_of(second))
     leader = Leader(engine_of(first), 1, follower)
     with monkeypatch.context() as patch:
         patch.setattr(engine_of(second).journal, "flush", Mock(side_effect=OSError("the disk failed")))
@@ -280,16 +280,16 @@ def test_an_append_that_failed_leaves_nothing_to_the_next_epoch(
     engine_of(first).follow()
     end = follower.end
     follower.cut(end.position)
-    assert Follower(engine_of(second)).end == end
+    assert FollowerJournal(engine_of(second)).end == end
     leader.followers = ()
-    Leader(engine_of(second), 2, Follower(engine_of(first)))
+    Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))
     assert contents(first) == contents(second)
 
 
 def test_a_replicated_store_stays_durable(copies: list[Store]) -> None:
     """The other hosts count on what this one has acknowledged."""
     first, second = copies
-    Leader(engine_of(first), 1, Follower(engine_of(second)))
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     with pytest.raises(UnsupportedError, match="replicated"):
         first.alter(durability="interval")
     first.alter(segment_bytes=1 << 20)
@@ -298,18 +298,18 @@ def test_a_replicated_store_stays_durable(copies: list[Store]) -> None:
 
 def test_tail_survives_a_lost_index_without_an_effect(copies: list[Store], tmp_path: Path) -> None:
     first, second = copies
-    leader = Leader(engine_of(first), 1, Follower(engine_of(second)))
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     for number in range(3):
         first.topic("t").append(b"%d" % number, partition=1)
     leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append(b"unconfirmed", partition=1)
-    end = Follower(engine_of(second)).end
+    end = FollowerJournal(engine_of(second)).end
     second.close()
     disk.unlink(tmp_path / "b" / "index")
     with kafkalite.connect(tmp_path / "b") as again:
         assert [one.value for one in again.topic("t").read(1)] == [b"0", b"1", b"2"]
-        follower = Follower(engine_of(again))
+        follower = FollowerJournal(engine_of(again))
         assert follower.end == end
         assert engine_of(again).index.positions().era == 1
         follower.publish(end.position)
@@ -331,7 +331,7 @@ def test_append_on_a_copy_names_the_leader(copies: list[Store]) -> None:
 
 def test_the_index_of_a_killed_replica_without_commits_is_rebuilt(tmp_path: Path) -> None:
     store = kafkalite.connect(f"{tmp_path}/empty/")
-    engine_of(store).set_replica(new_copy(), 0)
+    engine_of(store).set_replica(new_replica_id(), 0)
     Leader(engine_of(store), 1)
     abandon(store)
     (tmp_path / "empty" / "index").unlink()

@@ -59,8 +59,8 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
     shutil.copytree(root, originals)
 
     def action() -> None:
-        with repair.alone(old) as release:
-            replacement.replace(old, repair.beside(old, ".kept"), release)
+        with repair.exclusive_access(old) as release:
+            replacement.replace(old, repair.sibling_place(old, ".kept"), release)
 
     found = []
     for step, (flushed, pending) in enumerate(record_names(root, action)):
@@ -123,11 +123,11 @@ print("done", flush=True)
 @pytest.mark.parametrize("is_directory", [False, True])
 def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: Path, is_directory: bool) -> None:
     old = make(tmp_path / "s.db", b"first", is_directory=is_directory)
-    kept, count = repair.beside(old, ".kept"), 0
+    kept, count = repair.sibling_place(old, ".kept"), 0
     with python(APPEND, old.path, "40") as writer:
         writer.wait_for("ready")
         while writer.is_running():
-            with contextlib.suppress(StoreBusyError), repair.alone(old) as release:
+            with contextlib.suppress(StoreBusyError), repair.exclusive_access(old) as release:
                 with repair.new_store(old) as work:
                     repair.build(work, Salvage(old))
                     replacement.replace(old, kept, release)
