@@ -59,6 +59,8 @@ if TYPE_CHECKING:
 
 
 __all__ = [
+    "JSON",
+    "MSGPACK",
     "Acl",
     "Admin",
     "Backoff",
@@ -72,10 +74,8 @@ __all__ = [
     "GroupMember",
     "GroupMetadata",
     "GroupPartition",
-    "JSON",
     "KafkaTimeoutError",
     "KafkaliteError",
-    "MSGPACK",
     "OffsetConflictError",
     "OutcomeUnknownError",
     "Producer",

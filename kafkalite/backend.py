@@ -272,7 +272,7 @@ class Member(Protocol[P]):
         """The partitions that `ready` skips. The API changes this set."""
 
     @property
-    def sought(self) -> Mapping[P, int]:
+    def seek_offsets(self) -> Mapping[P, int]:
         """The targets of seeks, and the starts of partitions without an offset, until an offset is committed there."""
 
     def leave(self, *, is_final: bool) -> None:
@@ -324,7 +324,7 @@ class Member(Protocol[P]):
         """Keep the partitions while a transaction is open, as far as the group's protocol allows; or stop doing so."""
 
     def rewind(self, timeout: float) -> None:
-        """Return to the committed offsets, or to those in `sought`. After an error, it may be called again."""
+        """Return to the committed offsets, or to those in `seek_offsets`. After an error, it may be called again."""
 
     def committed(self, partition: P) -> int | None:
         """Return the group's committed offset."""
@@ -566,7 +566,7 @@ class RemoteAccess(Protocol):
 
 
 class Admin(Protocol):
-    """Groups, users, ACLs and the store as a whole. Methods without a docstring are those of `Store`."""
+    """Groups, users, ACLs and the store as a whole. Methods without a docstring are as in the public API."""
 
     def cluster_id(self) -> str:
         """Return the cluster id, without blocking."""

@@ -29,7 +29,7 @@ class Admin:
     def __repr__(self) -> str:
         return f"<aio.Admin of {self._context.backend.location!r}>"
 
-    def _use(self) -> sync.Admin:
+    def _checked_sync(self) -> sync.Admin:
         self._context.check_open()
         return self._sync
 
@@ -55,7 +55,7 @@ class Admin:
     @property
     def cluster_id(self) -> str:
         """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
-        return self._use().cluster_id
+        return self._checked_sync().cluster_id
 
     async def copy_permissions(self, source: "Store") -> None:
         """Set the mode, group and owner of this store's files to those of another store.
@@ -65,5 +65,5 @@ class Admin:
         Args:
             source: The store to match. Nothing happens unless both stores are files or directories.
         """
-        admin = self._use()
+        admin = self._checked_sync()
         await self._context.threads.call(lambda: admin.copy_permissions(source._sync), MAINTENANCE)

@@ -69,7 +69,7 @@ class ConsumerGroup(Generic[K, V]):
     ) -> None:
         self._context = context
         self._loop: asyncio.AbstractEventLoop | None = None
-        assigned, revoked, lost = (self._caller(one) if callable(one) else one for one in callbacks)
+        assigned, revoked, lost = (self._wrap_callback(one) if callable(one) else one for one in callbacks)
         self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
             context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
         )
@@ -116,7 +116,7 @@ class ConsumerGroup(Generic[K, V]):
 
         With auto-commit, confirmed offsets are committed first. Canceling the task does not stop the operation.
         """
-        if not self._steps.are_over:  # closing the store leaves the group
+        if not self._steps.is_closed:  # closing the store leaves the group
             await self._steps.do(self._sync.close)
 
     def stop(self) -> None:
@@ -217,7 +217,7 @@ class ConsumerGroup(Generic[K, V]):
 
     # Callbacks
 
-    def _caller(self, callback: Callback) -> sync.Callback:
+    def _wrap_callback(self, callback: Callback) -> sync.Callback:
         """Wrap a callback for the synchronous member: its thread has the loop call it, and waits for the end."""
 
         async def call(partitions: list[TopicPartition]) -> None:
@@ -267,7 +267,7 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: A partition is not assigned to this member.
         """
         wanted = list(partitions)
-        await self._used(lambda: self._sync.pause(wanted))
+        await self._run_step(lambda: self._sync.pause(wanted))
 
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
@@ -281,16 +281,16 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: A partition is not assigned to this member.
         """
         wanted = list(partitions)
-        await self._used(lambda: self._sync.resume(wanted))
+        await self._run_step(lambda: self._sync.resume(wanted))
 
     lag = as_step(sync.ConsumerGroup.lag)
     members = as_step(sync.ConsumerGroup.members)
 
-    def _use(self) -> sync.ConsumerGroup[K, V]:
+    def _checked_sync(self) -> sync.ConsumerGroup[K, V]:
         self._context.check_open()
         return self._sync
 
-    async def _used(self, work: Callable[[], T]) -> T:
+    async def _run_step(self, work: Callable[[], T]) -> T:
         self._context.check_open()
         return await self._steps.do(work)
 
@@ -308,7 +308,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 
     async def __anext__(self) -> Record[K, V]:
         if self._count == self._limit:
-            await self._group._used(lambda: self._group._sync._confirm(self))
+            await self._group._run_step(lambda: self._group._sync._confirm(self))
             raise StopAsyncIteration
         if self._count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
             await asyncio.sleep(0)

@@ -40,10 +40,10 @@ def as_step(method: Blocking[P, T]) -> Forwarded[P, T]:
 
 
 def _forwarded(method: Blocking[P, T], run: Callable[[Any, Callable[[], T]], Awaitable[T]]) -> Forwarded[P, T]:
-    """The class must have a method `_use` that returns its blocking object, or raises if that cannot be used."""
+    """The class must have a method `_checked_sync` that returns its blocking object, or raises if it is unusable."""
 
     @functools.wraps(method)
     async def forward(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await run(self, functools.partial(getattr(self._use(), method.__name__), *args, **kwargs))
+        return await run(self, functools.partial(getattr(self._checked_sync(), method.__name__), *args, **kwargs))
 
     return forward

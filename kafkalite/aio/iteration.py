@@ -68,7 +68,7 @@ class _Feed(Generic[S]):
                 except NothingYet as nothing:
                     self._spent = 0
                     log_ids, has_more = nothing.log_ids, nothing.ready
-                if not await self._grown(log_ids, has_more, deadline):
+                if not await self._wait_for_records(log_ids, has_more, deadline):
                     raise StopAsyncIteration
 
     async def _yield_to_loop(self) -> None:
@@ -81,7 +81,7 @@ class _Feed(Generic[S]):
         """Count delivered records toward the next yield to other tasks."""
         self._spent += count
 
-    async def _grown(self, log_ids: list[int], has_more: Callable[[], bool], deadline: Deadline) -> bool:
+    async def _wait_for_records(self, log_ids: list[int], has_more: Callable[[], bool], deadline: Deadline) -> bool:
         """Wait until there is more; raises `ClosedError` as soon as the store is being closed."""
 
         def ready() -> bool:

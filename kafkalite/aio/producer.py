@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 STREAM_RECORDS: Final = 1_000
 """Records that `send_many` encodes before other tasks get their turn."""
-ROOM_SECONDS: Final = 1.0
+MEMORY_POLL_SECONDS: Final = 1.0
 """How often a task that waits for memory checks again, even if nothing woke it."""
 
 _Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
@@ -43,7 +43,7 @@ class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
     """`buffer_memory` is full."""
 
 
-class _Turns:
+class _CommitScheduler:
     """Commits a synchronous producer's batches in a thread, at the end of each event loop iteration."""
 
     def __init__(
@@ -56,15 +56,15 @@ class _Turns:
         self._context = context
         self._notify = notify
         self._linger: float = settings["linger_ms"] / 1000
-        pace = sync.Pace(self._commit_later, self.commit_soon, self._check_room)
-        self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, pace)
+        hooks = sync.CommitHooks(self._commit_later, self.commit_soon, self._check_memory)
+        self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, hooks)
         self._begin()
         lifecycle.reset_in_child(self._begin)
 
     def _begin(self) -> None:
         self._guard = threading.Lock()
         self._is_running = self._is_wanted = False
-        self._due_in: asyncio.AbstractEventLoop | None = None
+        self._scheduled_loop: asyncio.AbstractEventLoop | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
     # What the synchronous producer asks for
@@ -78,16 +78,16 @@ class _Turns:
 
     def _schedule(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._due_in is loop:
+        if self._scheduled_loop is loop:
             return
-        self._due_in = loop
+        self._scheduled_loop = loop
         if self._linger:
-            loop.call_later(self._linger, self._when_due)
+            loop.call_later(self._linger, self._on_linger_expired)
         else:
-            loop.call_soon(self._when_due)
+            loop.call_soon(self._on_linger_expired)
 
-    def _check_room(self) -> None:
-        if not self.producer._has_room():
+    def _check_memory(self) -> None:
+        if not self.producer._has_memory():
             raise _BufferFull
 
     # Committing
@@ -95,12 +95,12 @@ class _Turns:
     def switch_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Send from this loop from now on, and commit what an earlier loop left."""
         self._loop = loop
-        if self._due_in is not None and self._due_in is not loop:
-            self._due_in = None
+        if self._scheduled_loop is not None and self._scheduled_loop is not loop:
+            self._scheduled_loop = None
             self.commit_soon()
 
-    def _when_due(self) -> None:
-        self._due_in = None
+    def _on_linger_expired(self) -> None:
+        self._scheduled_loop = None
         self.commit_soon()
 
     def commit_soon(self) -> None:
@@ -153,10 +153,10 @@ class Producer:
     def __init__(self, context: Context, settings: Mapping[str, Any]) -> None:
         self._context = context
         self._is_closing = False
-        self._made: weakref.WeakSet[Transaction] = weakref.WeakSet()
+        self._transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
         self._begin()
-        self._turns = _Turns(context, settings, self._was_run)
-        self._sync = self._turns.producer
+        self._scheduler = _CommitScheduler(context, settings, self._on_commit)
+        self._sync = self._scheduler.producer
         self.settings: Mapping[str, Any] = self._sync.settings
         lifecycle.reset_in_child(self._begin)
 
@@ -164,8 +164,8 @@ class Producer:
         """Reset to no waiting tasks: initially, in a new event loop, and in a forked child."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._waiters: dict[PendingBatch, list[_Waiter]] = {}
-        self._for_room: set[asyncio.Future[None]] = set()
-        self._for_many: dict[asyncio.Future[None], Delivery[Any]] = {}
+        self._memory_waiters: set[asyncio.Future[None]] = set()
+        self._delivery_waiters: dict[asyncio.Future[None], Delivery[Any]] = {}
         self._lookup_lock = asyncio.Lock()
         self._waiting_lookups = 0
 
@@ -173,7 +173,7 @@ class Producer:
         return f"<aio.Producer of {self._context.backend.location!r}{', closed' if self._is_closing else ''}>"
 
     async def __aenter__(self) -> Self:
-        self._use()
+        self._checked_loop()
         if self.settings["transactional_id"] is not None:
             await self._context.threads.call(self._sync._claim)
         return self
@@ -182,7 +182,7 @@ class Producer:
         with noted_on(error, "closing the producer"):
             await self.close()
 
-    def _use(self) -> asyncio.AbstractEventLoop:
+    def _checked_loop(self) -> asyncio.AbstractEventLoop:
         if self._is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.check_open()
@@ -190,7 +190,7 @@ class Producer:
         if self._loop is not loop:
             self._begin()  # forgets the tasks of an earlier loop
             self._loop = loop
-            self._turns.switch_loop(loop)
+            self._scheduler.switch_loop(loop)
         return loop
 
     # Sending
@@ -265,9 +265,9 @@ class Producer:
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        loop = self._use()
+        loop = self._checked_loop()
         handle = handle_of(topic)
-        delivery: Delivery[RecordMetadata] = await self._added(
+        delivery: Delivery[RecordMetadata] = await self._add(
             lambda: self._sync.send(
                 handle, value, key=key, partition=partition, timestamp_ms=timestamp_ms, headers=headers,
                 delay=delay, deliver_at=deliver_at,
@@ -284,7 +284,7 @@ class Producer:
         waiters.append((delivery._token, known))
         return await known
 
-    async def _added(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
+    async def _add(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
         """Call `add` as soon as there is memory for the record, and return its delivery."""
         deadline: Deadline | None = None
         while True:
@@ -292,8 +292,8 @@ class Producer:
                 return add() if self._can_add_now() else await self._in_order(add)
             except _BufferFull:
                 deadline = deadline or Deadline(self.settings["max_block_ms"] / 1000)
-            await self._room(deadline)
-            self._use()
+            await self._wait_for_memory(deadline)
+            self._checked_loop()
 
     def _can_add_now(self) -> bool:
         return not self._waiting_lookups and self._context.can_read_now()
@@ -315,11 +315,11 @@ class Producer:
         if self._context.is_remote or (self._waiting_lookups and self._loop is asyncio.get_running_loop()):
             await self._in_order(bool)
 
-    async def _room(self, deadline: Deadline) -> None:
+    async def _wait_for_memory(self, deadline: Deadline) -> None:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""
         loop = asyncio.get_running_loop()
-        while not self._sync._has_room():
-            self._turns.commit_soon()
+        while not self._sync._has_memory():
+            self._scheduler.commit_soon()
             if deadline.passed():
                 raise KafkaTimeoutError(
                     f"more than buffer_memory={self.settings['buffer_memory']} bytes still wait to be committed "
@@ -327,13 +327,13 @@ class Producer:
                     "one of them, or check why the store is slow"
                 )
             waiter: asyncio.Future[None] = loop.create_future()
-            self._for_room.add(waiter)
-            timer = loop.call_later(min(deadline.left(), ROOM_SECONDS), _wake, waiter)
+            self._memory_waiters.add(waiter)
+            timer = loop.call_later(min(deadline.left(), MEMORY_POLL_SECONDS), _wake, waiter)
             try:
                 await waiter
             finally:
                 timer.cancel()
-                self._for_room.discard(waiter)
+                self._memory_waiters.discard(waiter)
 
     @overload
     async def send_many(
@@ -406,14 +406,14 @@ class Producer:
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        self._use()
+        self._checked_loop()
         handle = handle_of(topic)
         streams = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
         deliveries: list[Delivery[dict[int, range]]] = []
         while True:
-            if not self._sync._has_room():
-                await self._room(Deadline(self.settings["max_block_ms"] / 1000))
-                self._use()
+            if not self._sync._has_memory():
+                await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
+                self._checked_loop()
             taken, some_keys, stamps, pairs = [
                 None if one is None else list(islice(one, STREAM_RECORDS)) for one in streams
             ]
@@ -422,7 +422,7 @@ class Producer:
                 headers=pairs, delay=delay, deliver_at=deliver_at,
             )  # fmt: skip
             try:
-                deliveries.append(await self._added(add))
+                deliveries.append(await self._add(add))
             except SerializationError:  # raise it again, with the record's index in the whole iterable
                 encoder: Any = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
                 encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
@@ -435,7 +435,7 @@ class Producer:
     async def _ranges(self, deliveries: list[Delivery[dict[int, range]]]) -> dict[int, range]:
         """Wait for all deliveries, and return their offsets by partition."""
         for delivery in deliveries:
-            await self._done(delivery)
+            await self._wait_for_delivery(delivery)
         errors = [error for error in (delivery.exception() for delivery in deliveries) if error is not None]
         if errors:
             raise errors[0]
@@ -446,16 +446,16 @@ class Producer:
                 ranges[partition] = range(start, found.stop)
         return ranges
 
-    async def _done(self, delivery: Delivery[Any]) -> None:
+    async def _wait_for_delivery(self, delivery: Delivery[Any]) -> None:
         loop = asyncio.get_running_loop()
         while not delivery.done():
             waiter: asyncio.Future[None] = loop.create_future()
-            self._for_many[waiter] = delivery
+            self._delivery_waiters[waiter] = delivery
             delivery._pending.when_done(partial(call_in_loop, loop, _wake, waiter))
             try:
                 await waiter
             finally:
-                self._for_many.pop(waiter, None)
+                self._delivery_waiters.pop(waiter, None)
 
     # Transactions
 
@@ -476,26 +476,26 @@ class Producer:
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        self._use()
+        self._checked_loop()
         transaction = Transaction(self._context, self._sync.transaction, group)
-        self._made.add(transaction)
+        self._transactions.add(transaction)
         return transaction
 
     # Run in the loop, on behalf of the thread that commits
 
-    def _was_run(self, error: BaseException | None) -> None:
+    def _on_commit(self, error: BaseException | None) -> None:
         """Notify the event loop that a commit has finished. Runs in the thread."""
-        if self._loop is not None and (self._for_room or error is not None):
-            call_in_loop(self._loop, self._after_run, error)
+        if self._loop is not None and (self._memory_waiters or error is not None):
+            call_in_loop(self._loop, self._wake_waiters, error)
 
-    def _after_run(self, error: BaseException | None) -> None:
+    def _wake_waiters(self, error: BaseException | None) -> None:
         """Wake the tasks that are waiting for memory. Raise an unexpected error in tasks without an outcome."""
-        for waiter in self._for_room:
+        for waiter in self._memory_waiters:
             _wake(waiter)
         if error is not None:
             for batch in list(self._waiters):
                 self._notify(batch, error)
-            for waiter, delivery in self._for_many.items():
+            for waiter, delivery in self._delivery_waiters.items():
                 if not waiter.done() and not delivery.done():
                     waiter.set_exception(error)
 
@@ -523,7 +523,7 @@ class Producer:
         Raises:
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
-        self._use()
+        self._checked_loop()
         await self._after_sends()
         await self._context.threads.call(lambda: self._sync.flush(timeout))
 
@@ -543,11 +543,11 @@ class Producer:
         if not self._context.backend.is_open:
             self._sync.close()
             return
-        for transaction in list(self._made):
+        for transaction in list(self._transactions):
             await transaction.close()
         try:
             await self._after_sends()
-            await self._context.threads.call(self._turns.settle)
+            await self._context.threads.call(self._scheduler.settle)
         except KafkaTimeoutError:
             self._sync._mark_closed()
             raise

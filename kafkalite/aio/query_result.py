@@ -53,7 +53,7 @@ class QueryResult(AsyncIterator[sync.Row]):
             count = 1 if self.is_endless else ROWS_PER_FETCH
             self._rows = iter(await self._feed.take(partial(_next_rows, count)))
 
-    def _use(self) -> sync.QueryResult:
+    def _checked_sync(self) -> sync.QueryResult:
         return self._result
 
     def __repr__(self) -> str:

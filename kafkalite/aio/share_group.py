@@ -86,7 +86,7 @@ class ShareGroup(Generic[K, V]):
             self._sync.close()
 
     def _withdraw(self) -> None:
-        self._use()._acquisitions.withdraw()
+        self._checked_sync()._acquisitions.withdraw()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         with noted_on(error, "leaving the share group"):
@@ -101,7 +101,7 @@ class ShareGroup(Generic[K, V]):
             KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
                 be delivered again.
         """
-        if not self._steps.are_over:  # closing the store leaves the group
+        if not self._steps.is_closed:  # closing the store leaves the group
             await self._steps.do(self._leave)
 
     def stop(self) -> None:
@@ -112,7 +112,7 @@ class ShareGroup(Generic[K, V]):
         if self._sync is not None:
             self._sync.stop()
 
-    def _use(self) -> sync.ShareGroup[K, V]:
+    def _checked_sync(self) -> sync.ShareGroup[K, V]:
         self._context.check_open()
         if self._sync is None:
             raise ClosedError(
@@ -148,7 +148,7 @@ class ShareGroup(Generic[K, V]):
             DeserializationError: Raised by the iterator in place of a record. Requesting the next one rejects it.
             KafkaliteError: The iterator raises the other errors of `poll` too.
         """
-        group = self._use()
+        group = self._checked_sync()
         sync.check_reading(until, max_records, timeout)
         return _Records(self, lambda: group._reading(until, max_records), timeout)
 
@@ -175,7 +175,7 @@ class ShareGroup(Generic[K, V]):
             ForkedError: The member belongs to the parent process.
             KafkaTimeoutError: The server did not respond for 60 seconds.
         """
-        group = self._use()
+        group = self._checked_sync()
         check_timeout(timeout)
         return await self._take(lambda left: group.poll(max_records, left), timeout)
 
@@ -196,7 +196,7 @@ class ShareGroup(Generic[K, V]):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._use().accept(record)
+        self._checked_sync().accept(record)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
@@ -212,7 +212,7 @@ class ShareGroup(Generic[K, V]):
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
-        self._use().release(record, delay)
+        self._checked_sync().release(record, delay)
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
@@ -223,7 +223,7 @@ class ShareGroup(Generic[K, V]):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._use().reject(record)
+        self._checked_sync().reject(record)
 
     commit = as_step(sync.ShareGroup.commit)
 
@@ -236,7 +236,9 @@ class ShareGroup(Generic[K, V]):
 class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
     """The records of a share group, one at a time. It remains usable after an error."""
 
-    def __init__(self, group: ShareGroup[K, V], begin: Callable[[], sync.Reading], timeout: float | None) -> None:
+    def __init__(
+        self, group: ShareGroup[K, V], begin: Callable[[], sync.IterationState], timeout: float | None
+    ) -> None:
         self._group = group
         self._begin = begin
         self._timeout = timeout
@@ -262,7 +264,7 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
             return None
         with self._group._steps.one_task():
-            return self._group._use()._next_ready(self._reading)
+            return self._group._checked_sync()._next_ready(self._reading)
 
     def _next(self, left: float | None) -> ShareRecord[K, V] | None:
         """Return the next record, or None at the end. Runs in a thread."""
@@ -271,6 +273,6 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         if self._reading.is_over:
             return None
         try:
-            return self._group._use()._next(self._reading, left)
+            return self._group._checked_sync()._next(self._reading, left)
         except StopIteration:
             return None

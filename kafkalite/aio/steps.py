@@ -47,7 +47,7 @@ class Steps:
         return self._last is None or self._last.done()
 
     @property
-    def are_over(self) -> bool:
+    def is_closed(self) -> bool:
         """Whether the store is being closed, so that no step can begin."""
         return self._context.threads.is_closed
 
@@ -57,7 +57,7 @@ class Steps:
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
         """Begin `work` after all earlier steps, without waiting for its result."""
-        if self._thread is not None and not self.are_over:
+        if self._thread is not None and not self.is_closed:
             self._last = done = self._thread.begin(work)
             return done
         self._last = done = self._context.threads.start(functools.partial(_after, self._last, work), self._pool)

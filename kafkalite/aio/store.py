@@ -104,7 +104,7 @@ class Store:
         with noted_on(error, "closing the store"):
             await self.close()
 
-    def _use(self) -> sync.Store:
+    def _checked_sync(self) -> sync.Store:
         self._context.check_open()
         return self._sync
 

@@ -69,13 +69,13 @@ class Topic(Generic[K, V]):
         """The topic id (KIP-516), in base64. A topic that is deleted and recreated gets a new id."""
         return self._sync.topic_id
 
-    def _use(self) -> sync.Topic[K, V]:
+    def _checked_sync(self) -> sync.Topic[K, V]:
         self._context.check_open()
         return self._sync
 
     def _state(self) -> TopicState:
         self._context.check_open()
-        return self._sync._state if self._context.is_remote else self._sync._now()
+        return self._sync._state if self._context.is_remote else self._sync._current_state()
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -136,9 +136,9 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._use_to_write()
+        self._check_writable()
         arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        commit, number = await self._context.encode(partial(self._sync._one, *arguments, delay, deliver_at))
+        commit, number = await self._context.encode(partial(self._sync._prepare_append, *arguments, delay, deliver_at))
         await self._commit(commit)
         return self._sync._metadata(commit, number)
 
@@ -188,9 +188,9 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._use_to_write()
+        self._check_writable()
         arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
-        commit = await self._context.encode(partial(self._sync._many, *arguments, delay, deliver_at))
+        commit = await self._context.encode(partial(self._sync._prepare_append_many, *arguments, delay, deliver_at))
         if commit.appends or commit.expectations:
             await self._commit(commit)
         return self._sync._ranges(commit)
@@ -198,7 +198,7 @@ class Topic(Generic[K, V]):
     def _commit(self, commit: Commit) -> Awaitable[object]:
         return self._appender.submit(commit, sum(len(one.batch.payload) for one in commit.appends))
 
-    def _use_to_write(self) -> None:
+    def _check_writable(self) -> None:
         self._context.check_open()
         self._sync._handle.check_writable()
 

@@ -200,7 +200,7 @@ class Transaction:
         """
         handle = handle_of(topic)
         self._check_open()
-        return await self._added(
+        return await self._add(
             self._sync.send,
             handle,
             value,
@@ -299,7 +299,7 @@ class Transaction:
         """
         handle = handle_of(topic)
         self._check_open()
-        return await self._added(
+        return await self._add(
             self._sync.send_many,
             handle,
             values,
@@ -314,7 +314,7 @@ class Transaction:
             validate=validate,
         )
 
-    async def _added(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:
+    async def _add(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:
         """Add records to the synchronous transaction, which takes no lock."""
         # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
         if self._context.is_remote or not self._steps.is_idle:
@@ -388,7 +388,7 @@ class Transaction:
         try:
             await settled(self._steps.begin(partial(self._sync.commit, timeout)))
         finally:
-            self._is_open = self._sync._phase is sync.Phase.OPEN  # still open if the store was busy
+            self._is_open = self._sync._phase is sync.TransactionPhase.OPEN  # still open if the store was busy
 
     async def abort(self) -> None:
         """Abort the transaction before its block exits, and rewind its group to the committed offsets.
@@ -408,5 +408,5 @@ class Transaction:
         Canceling the task does not stop the operation.
         """
         self._is_open = False
-        if not self._steps.are_over:  # closing the store aborts it
+        if not self._steps.is_closed:  # closing the store aborts it
             await self._steps.do(self._sync.close)

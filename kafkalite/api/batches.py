@@ -102,12 +102,12 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
 
 def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
     """Deserialize records. Raises `DeserializationError` for the first one that fails."""
-    source, columns = fetched[0], fetched[2]
+    source, columns = fetched.source, fetched.columns
     try:
         keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
         values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
     except DeserializationError:
-        list(OneByOne(fetched))  # raises an error that names the record
+        list(PerRecordDecoder(fetched))  # raises an error that names the record
         raise
     return RecordBatch(fetched, keys, values)
 
@@ -117,14 +117,14 @@ def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
     try:
         return iter(decode_batch(fetched))
     except DeserializationError:
-        return OneByOne(fetched)
+        return PerRecordDecoder(fetched)
 
 
-class OneByOne(Iterator[Record[Any, Any]]):
+class PerRecordDecoder(Iterator[Record[Any, Any]]):
     """Deserializes a batch record by record, so that only the invalid records raise an error."""
 
     def __init__(self, fetched: Fetched) -> None:
-        self._source, self._partition, self._columns = fetched[:3]
+        self._source, self._partition, self._columns = fetched.source, fetched.partition, fetched.columns
         self._places = iter(range(len(fetched.columns.values)))
 
     def __next__(self) -> Record[Any, Any]:

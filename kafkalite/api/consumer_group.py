@@ -27,7 +27,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.batches import RecordBatch, Runs, decode_batch
-from kafkalite.api.groups.in_flight import Ending, InFlight, InFlightBatch
+from kafkalite.api.groups.in_flight import ConfirmAtEnd, InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.retries import Backoff
@@ -131,13 +131,13 @@ class ConsumerGroup(Generic[K, V]):
         self._taking: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
         self._requester: object = None
-        self._stops = False
+        self._stop_requested = False
         self._held: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
         self._in_doubt: Mapping[Any, int] | None = None
         """While the member has to rewind: the offsets that its last commit may have stored."""
         self._rewind_seconds = REWIND_SECONDS
-        self._thread = threading.RLock()  # callbacks may commit and seek
+        self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
 
     def __del__(self) -> None:
@@ -172,7 +172,7 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self, needs_member=False):
             if self._member is not None:
                 return
-            self._stops, self._in_doubt = False, None
+            self._stop_requested, self._in_doubt = False, None
             check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
             wanted = self.group_id, self._subscription, self.settings, _Listener(self), self._wait, self._is_worker
             self._member = member = self._backend.member(MemberConfig(*wanted))
@@ -194,8 +194,8 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self, needs_member=False, timeout=CLOSE_TIMEOUT):
             if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
                 return
-            member = self._entered()
-            self._cut()
+            member = self._checked_member()
+            self._interrupt()
             self._settle(confirms=False)
             try:
                 if self._in_doubt is None:
@@ -208,16 +208,16 @@ class ConsumerGroup(Generic[K, V]):
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
-        self._stops = True
+        self._stop_requested = True
         member = self._member
-        self._cut()
+        self._interrupt()
         if member is not None and self._backend.is_open:
             member.wake()
 
-    def _cut(self) -> None:
+    def _interrupt(self) -> None:
         run = self._in_flight
         if run is not None:
-            run.cut()
+            run.interrupt()
 
     # Records
 
@@ -251,7 +251,7 @@ class ConsumerGroup(Generic[K, V]):
         if max_records is None:
             return found
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
-        return chain(some, Ending(partial(self._confirm, requester)))
+        return chain(some, ConfirmAtEnd(partial(self._confirm, requester)))
 
     @lifecycle.call
     def _confirm(self, requester: object) -> None:
@@ -327,9 +327,9 @@ class ConsumerGroup(Generic[K, V]):
             deadline = Deadline(timeout)
             while (partition := self._next_partition(ends, deadline)) is not None:
                 if (taken := self._take(partition, None, ends)) is not None:
-                    self._in_flight = run = InFlight(partition, *taken, self._entered().tracker(partition))
-                    if self._stops:
-                        run.cut()
+                    self._in_flight = run = InFlight(partition, *taken, self._checked_member().tracker(partition))
+                    if self._stop_requested:
+                        run.interrupt()
                     return run.records
             raise StopIteration
 
@@ -342,21 +342,21 @@ class ConsumerGroup(Generic[K, V]):
         """Return the current end of each subscribed partition, or None to read without an end."""
         self._refuse_forked()
         self._backend.check_open()
-        return None if until is None else self._entered().end_offsets()
+        return None if until is None else self._checked_member().end_offsets()
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
         """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
         requester = self._requester
         while True:
-            member = self._entered()
+            member = self._checked_member()
             if self._in_doubt is not None and not self._wait_for_rewind(deadline):
                 return None
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
                 self._settle(confirms=self._requester in (POLL, ANY_REQUESTER))
             self._requester = requester
-            if self._stops:
-                self._stops = False
+            if self._stop_requested:
+                self._stop_requested = False
                 return None
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
@@ -365,7 +365,7 @@ class ConsumerGroup(Generic[K, V]):
 
     def _take(self, partition: Hashable, limit: int | None, ends: Ends) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
-        member = self._entered()
+        member = self._checked_member()
         self._taking = partition
         try:
             fetched = member.take(partition, limit, ends)
@@ -410,8 +410,8 @@ class ConsumerGroup(Generic[K, V]):
 
     def _send_dead_letter(self, partition: Hashable, fetched: Fetched, why: str, tries: int) -> None:
         """Append the first of these records to the dead letter topic, and commit its offset in the same transaction."""
-        member, topics = self._entered(), self._backend.topics
-        source, number, columns = fetched[:3]
+        member, topics = self._checked_member(), self._backend.topics
+        source, number, columns = fetched.source, fetched.partition, fetched.columns
         target = TopicEncoder(
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
@@ -440,7 +440,7 @@ class ConsumerGroup(Generic[K, V]):
         if self._forks != lifecycle.forks:
             raise ForkedError(f"this membership of {self.group_id!r} is the parent process's: join in the child")
 
-    def _entered(self) -> Member[Any]:
+    def _checked_member(self) -> Member[Any]:
         if (member := self._member) is None:
             raise ClosedError(f"group {self.group_id!r} is used outside of its block: enter it with `with`")
         return member
@@ -467,7 +467,7 @@ class ConsumerGroup(Generic[K, V]):
             KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
         """
         with _Call(self):
-            member = self._entered()
+            member = self._checked_member()
             self._refuse_transaction("commit()")
             self._rewind(DEFAULT_TIMEOUT)
             if offsets is not None:
@@ -498,7 +498,7 @@ class ConsumerGroup(Generic[K, V]):
             The committed offset of each of this member's partitions, or `None` for a partition without one.
         """
         with _Call(self):
-            member = self._entered()
+            member = self._checked_member()
             return {name: member.committed(key) for key, name in self._partitions().items()}
 
     def position(self) -> dict[TopicPartition, int]:
@@ -512,7 +512,7 @@ class ConsumerGroup(Generic[K, V]):
         """
         with _Call(self):
             self._rewind(DEFAULT_TIMEOUT)
-            found = dict(self._entered().positions)
+            found = dict(self._checked_member().positions)
             if self._in_flight is not None:
                 found[self._in_flight.partition] = self._in_flight.position(confirms=False)
             return {name: found[key] for key, name in self._partitions().items()}
@@ -541,7 +541,7 @@ class ConsumerGroup(Generic[K, V]):
             KafkaTimeoutError: The rewind after a failed or aborted transaction is still pending. Try again.
         """
         with _Call(self):
-            member = self._entered()
+            member = self._checked_member()
             self._refuse_transaction("seek()")
             self._rewind(DEFAULT_TIMEOUT)
             key = self._key_of(partition)
@@ -553,7 +553,7 @@ class ConsumerGroup(Generic[K, V]):
                     f"{first} to {end}"
                 )
             if self._in_flight is not None and self._in_flight.partition == key:
-                self._in_flight.cut()
+                self._in_flight.interrupt()
                 self._settle(confirms=False)
             member.seek(key, wanted)
 
@@ -567,10 +567,10 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: A partition is not assigned to this member.
         """
         with _Call(self):
-            paused = self._entered().paused
+            paused = self._checked_member().paused
             paused.update([self._key_of(one) for one in partitions])
             if self._in_flight is not None and self._in_flight.partition in paused:
-                self._in_flight.cut()
+                self._in_flight.interrupt()
 
     def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
@@ -582,7 +582,7 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: A partition is not assigned to this member.
         """
         with _Call(self):
-            self._entered().paused.difference_update([self._key_of(one) for one in partitions])
+            self._checked_member().paused.difference_update([self._key_of(one) for one in partitions])
 
     def lag(self) -> dict[TopicPartition, int]:
         """Measure this member's lag.
@@ -592,7 +592,7 @@ class ConsumerGroup(Generic[K, V]):
         """
         with _Call(self):
             positions = self.position()
-            return {name: self._entered().lag(key, positions[name]) for key, name in self._partitions().items()}
+            return {name: self._checked_member().lag(key, positions[name]) for key, name in self._partitions().items()}
 
     def members(self) -> dict[str, list[TopicPartition]]:
         """List the members of the group.
@@ -601,7 +601,7 @@ class ConsumerGroup(Generic[K, V]):
             The assigned partitions, by member id.
         """
         with _Call(self):
-            return self._entered().members()
+            return self._checked_member().members()
 
     def _partitions(self) -> dict[Hashable, TopicPartition]:
         """Return this member's partitions by their keys. Any thread may call this."""
@@ -614,7 +614,7 @@ class ConsumerGroup(Generic[K, V]):
 
     def _key_of(self, partition: TopicPartition) -> Hashable:
         name, number = check_partition(partition)
-        owned: Mapping[Hashable, tuple[TopicState, int]] = self._entered().owned
+        owned: Mapping[Hashable, tuple[TopicState, int]] = self._checked_member().owned
         for key, (topic, other) in owned.items():
             if (topic.name, other) == (name, number):
                 return key
@@ -632,7 +632,7 @@ class ConsumerGroup(Generic[K, V]):
                 "consumer_group(), so that the transaction can commit them"
             )
         with _Call(self):
-            member = self._entered()
+            member = self._checked_member()
             if self._held is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
             if self._in_doubt is None and not member.uncommitted(self._delivered(member)):
@@ -643,7 +643,7 @@ class ConsumerGroup(Generic[K, V]):
     def _transaction_offsets(self) -> MemberOffsets | None:
         """Return the offsets for the transaction to commit. Raises `FencedMemberError`, `ClosedError`."""
         with _Call(self):
-            member = self._entered()
+            member = self._checked_member()
             if member is not self._held or member.has_forfeited:
                 raise FencedMemberError(
                     f"this member was removed from group {self.group_id!r}, or lost partitions after their records "
@@ -652,7 +652,7 @@ class ConsumerGroup(Generic[K, V]):
                 )
             offsets = member.uncommitted(self._delivered(member)) if self._in_doubt is None else {}
             # A replay that ends at the committed offset would leave no trace from which `_rewind` learns its outcome.
-            replays = {key: at for key, at in member.sought.items() if key in offsets and at != offsets[key]}
+            replays = {key: at for key, at in member.seek_offsets.items() if key in offsets and at != offsets[key]}
             if replays := {key: at for key, at in replays.items() if member.committed(key) == offsets[key]}:
                 member.commit(replays, {}, is_explicit=True)
             return MemberOffsets(member, offsets) if offsets else None
@@ -680,18 +680,18 @@ class ConsumerGroup(Generic[K, V]):
 
     def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
         self._in_doubt, self._rewind_seconds = in_doubt, REWIND_SECONDS
-        self._cut()
+        self._interrupt()
         self._in_flight = self._taking = None
 
     def _rewind(self, timeout: float) -> None:
         """Return to the offsets that the store has, if that is due. Raises `KafkaTimeoutError`."""
-        member, offsets = self._entered(), self._in_doubt
+        member, offsets = self._checked_member(), self._in_doubt
         if offsets is None:
             return
         try:
             if offsets:
                 self._store._handle.writer.settle(timeout)
-                sought = offsets.keys() & member.sought.keys()
+                sought = offsets.keys() & member.seek_offsets.keys()
                 member.record_commit({key: offsets[key] for key in sought if member.committed(key) == offsets[key]})
             member.rewind(timeout)
         except _UNAVAILABLE as error:
@@ -702,7 +702,7 @@ class ConsumerGroup(Generic[K, V]):
 
     def _wait_for_rewind(self, deadline: Deadline) -> bool:
         """Try to rewind until that succeeds. Return False at the deadline, or after `stop`."""
-        while not self._stops:
+        while not self._stop_requested:
             lifecycle.before_waiting()
             try:
                 self._rewind(self._rewind_seconds)
@@ -717,7 +717,7 @@ class ConsumerGroup(Generic[K, V]):
             clock.sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
             if self._wait is not None:
                 self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
-        self._stops = False
+        self._stop_requested = False
         return False
 
     # Workers
@@ -814,17 +814,17 @@ class _Listener:
 
     def on_lost(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None:
-            group._cut()
+            group._interrupt()
             group._in_flight = None
             if partitions and (callback := group._on_lost or group._on_revoked) is not None:
                 callback(group, partitions)
 
     def interrupt(self) -> None:
         if (group := self._group()) is not None:
-            group._cut()
+            group._interrupt()
 
     def is_stopping(self) -> bool:
-        return (group := self._group()) is None or group._stops
+        return (group := self._group()) is None or group._stop_requested
 
 
 class _Call:
@@ -843,8 +843,8 @@ class _Call:
         if not group._backend.is_open:
             group._backend.check_open()
         if self._needs_member:
-            group._entered()
-        if not group._thread.acquire(blocking=False) and not self._stop_other_thread():
+            group._checked_member()
+        if not group._lock.acquire(blocking=False) and not self._stop_other_thread():
             raise ConcurrentUseError(
                 f"another thread uses this member of group {group.group_id!r}: create one for each thread"
             )
@@ -854,7 +854,7 @@ class _Call:
         if not self._timeout:
             return False
         self._group.stop()
-        return self._group._thread.acquire(timeout=self._timeout)
+        return self._group._lock.acquire(timeout=self._timeout)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._group._thread.release()
+        self._group._lock.release()

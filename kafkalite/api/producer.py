@@ -69,7 +69,7 @@ SHOWN_FAILURES: Final = 3
 _main, _same_process = lifecycle.main, lifecycle.same_process
 
 
-class Pace(NamedTuple):
+class CommitHooks(NamedTuple):
     """When a producer commits. By default a sender may block; asyncio gives functions that never do."""
 
     on_open: Callable[[], None]
@@ -120,7 +120,7 @@ class _SendTarget:
         self.value_is_plain = encoder.takes_bytes
         self.max_bytes: int = encoder.state.max_record_bytes
 
-    def has_grown(self) -> bool:
+    def adopt_new_partitions(self) -> bool:
         """Use new partitions for keys from now on. Return whether there are any."""
         if self.partitions.partition_count == self.encoder.state.partition_count:
             return False
@@ -143,9 +143,9 @@ class Producer:
         handle: Handle,
         topics: "Callable[[str], Topic[bytes, Raw]]",
         settings: Mapping[str, Any],
-        pace: Pace | None = None,
+        hooks: CommitHooks | None = None,
     ) -> None:
-        self._pace = pace or Pace(self._linger_from_now, self._make_room, self._wait_for_memory)
+        self._hooks = hooks or CommitHooks(self._linger_from_now, self._commit_sealed, self._wait_for_memory)
         self._handle = handle
         self._backend = handle.backend
         self._writer = handle.backend.writer(settings)
@@ -154,7 +154,7 @@ class Producer:
         self._linger: float = settings["linger_ms"] / 1000
         self._batch_size: int = settings["batch_size"]
         self._delivery_timeout: float = settings["delivery_timeout_ms"] / 1000
-        self._awaits = str(settings["acks"]) != "0"
+        self._waits_for_acks = str(settings["acks"]) != "0"
         self._full_at = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
         self._handles: dict[str, Topic[bytes, Raw]] = {}
         self._closed = False
@@ -172,13 +172,13 @@ class Producer:
         self._queue = CommitQueue(
             self._writer, self.settings, lambda topic: self._buffers[topic].encoder, is_remote=self._backend.is_remote
         )
-        self._is_due = False
+        self._is_commit_scheduled = False
 
     def __repr__(self) -> str:
         return f"<Producer of {self._backend.location!r}{', closed' if self._closed else ''}>"
 
     def __enter__(self) -> Self:
-        self._use()
+        self._check_open()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -193,7 +193,7 @@ class Producer:
             self._closed = True
             raise
 
-    def _use(self) -> None:
+    def _check_open(self) -> None:
         if self._closed or not self._backend.is_open:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
 
@@ -298,7 +298,7 @@ class Producer:
             batch = batches.get(chosen)
             if batch is None:
                 try:
-                    if self._has_grown(target):
+                    if self._has_new_partitions(target):
                         continue
                     batch = self._open(target.buffer, batches, chosen)
                 except UnknownTopicError:
@@ -314,17 +314,17 @@ class Producer:
         batch.size = size = batch.size + size
         if size >= self._full_at:
             self._seal(target.buffer, batch)
-            self._pace.on_full()
+            self._hooks.on_full()
         delivery: Delivery[RecordMetadata] = Delivery()
         delivery._pending = batch
         delivery._token = token
         return delivery
 
     @lifecycle.call
-    def _has_grown(self, target: _SendTarget) -> bool:
+    def _has_new_partitions(self, target: _SendTarget) -> bool:
         """Return whether a topic has new partitions, so that the record's partition must be chosen again."""
         self._backend.topics.recent(target.buffer.topic)
-        if not target.has_grown():
+        if not target.adopt_new_partitions():
             return False
         self._targets.clear()  # other handles of this topic share its open batches
         return True
@@ -332,7 +332,7 @@ class Producer:
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
         """Return the target for a topic handle or name, creating it on first use."""
-        self._use()
+        self._check_open()
         self._refuse_transactional()
         handle: Any = topic
         if isinstance(topic, str):
@@ -366,15 +366,15 @@ class Producer:
     @lifecycle.call
     def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
         """Open a new batch for a partition in `batches`, unless another thread has just done so."""
-        self._pace.wait_for_memory()
+        self._hooks.wait_for_memory()
         with self._queue.lock:
-            self._use()
+            self._check_open()
             batch = batches.get(partition)
             if batch is None:
-                self._pace.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
+                self._hooks.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
                 expires = clock.monotonic() + self._delivery_timeout
                 batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, expires)
-                batch.is_done = not self._awaits
+                batch.is_done = not self._waits_for_acks
                 batch.is_scheduled = batches is buffer.scheduled
                 batches[partition] = batch
                 self._open_batches[batch] = buffer
@@ -500,7 +500,7 @@ class Producer:
                 _refuse_longer(taken[1:])
                 break
             batches += self._send_columns(handle._encoder, buffer, taken, partition, due_ms, first)
-            self._pace.on_full()
+            self._hooks.on_full()
         return delivery_of(PendingGroup(batches))
 
     @lifecycle.call
@@ -530,7 +530,7 @@ class Producer:
         expires = clock.monotonic() + self._delivery_timeout
         batches: list[PendingBatch] = []
         with self._queue.lock:
-            self._use()
+            self._check_open()
             for number, part in encoder.by_partition(columns, partition):
                 earlier = (buffer.open if due_ms is None else buffer.scheduled).get(number)
                 if earlier is not None:
@@ -540,7 +540,7 @@ class Producer:
                     batch.seal(run)
                     batch.schedule(due_ms)
                     batch.size = run.size
-                    batch.is_done = not self._awaits
+                    batch.is_done = not self._waits_for_acks
                     batches.append(batch)
             self._queue.add(batches)
         return batches
@@ -565,7 +565,7 @@ class Producer:
         """
         from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (imported when the first one is made)
 
-        self._use()
+        self._check_open()
         return Transaction(
             self._handle, self._writer, self._topics, self.settings, group,
             on_begin=self._begin_transaction, on_end=self._end_transaction,
@@ -573,7 +573,7 @@ class Producer:
 
     def _begin_transaction(self, transaction: "Transaction") -> None:
         with self._queue.lock:
-            self._use()
+            self._check_open()
             if self._transaction is not None:
                 raise TransactionStateError("this producer already has an open transaction: it can have one at a time")
             self._transaction = transaction
@@ -606,21 +606,21 @@ class Producer:
         return error
 
     @lifecycle.call
-    def _make_room(self) -> None:
+    def _commit_sealed(self) -> None:
         """Commit the sealed batches; wait while `buffer_memory` is full."""
         with suppress(InterruptedCallError):  # a finalizer is sending: the interrupted commit takes this batch too
             if not self._queue.start():
                 self._commit(Deadline(None))
         self._wait_for_memory()
 
-    def _has_room(self) -> bool:
+    def _has_memory(self) -> bool:
         """Whether at most `buffer_memory` is uncommitted."""
         left: int = self.settings["buffer_memory"] - self._queue.bytes
         return left >= len(self._open_batches) * self._full_at or left >= self._open_bytes()
 
     def _wait_for_memory(self) -> None:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` after `max_block_ms`."""
-        if self._has_room():
+        if self._has_memory():
             return
         limit: int = self.settings["buffer_memory"]
         deadline = Deadline(self.settings["max_block_ms"] / 1000)
@@ -647,17 +647,17 @@ class Producer:
 
     def _linger_from_now(self, seconds: float | None = None) -> None:
         """Schedule a background commit for when the linger time expires, unless one is already scheduled."""
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_commit_scheduled:
+            self._is_commit_scheduled = True
             try:
-                background.after(self._linger if seconds is None else seconds, self._when_due)
+                background.after(self._linger if seconds is None else seconds, self._on_linger_expired)
             except BaseException:  # Ctrl-C: perhaps there is no task
-                self._is_due = False
+                self._is_commit_scheduled = False
                 raise
 
-    def _when_due(self) -> None:
+    def _on_linger_expired(self) -> None:
         """The background thread's task. It keeps the producer alive while there are batches to commit."""
-        self._is_due = False
+        self._is_commit_scheduled = False
         if not self._backend.is_open:
             return
         try:
@@ -681,7 +681,7 @@ class Producer:
         Raises:
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
-        self._use()
+        self._check_open()
         check_timeout(timeout)
         self._flush(Deadline(timeout))
 

@@ -110,12 +110,12 @@ class ShareGroup(Generic[K, V]):
             self._acquisitions.stop()
 
     @property
-    def _stops(self) -> bool:
+    def _stop_requested(self) -> bool:
         """Whether `stop` was called, which also stops the workers of `run`."""
         return self._acquisitions.is_stopped
 
-    @_stops.setter
-    def _stops(self, value: bool) -> None:
+    @_stop_requested.setter
+    def _stop_requested(self, value: bool) -> None:
         self._acquisitions.is_stopped = value
 
     def _check_open(self) -> None:
@@ -126,7 +126,7 @@ class ShareGroup(Generic[K, V]):
         if self._closed or not self._backend.is_open:
             raise ClosedError(f"the share group {self.group_id!r} is closed: get another with store.share_group()")
 
-    def _use(self) -> Acquisitions:
+    def _checked_acquisitions(self) -> Acquisitions:
         self._check_open()
         if not self._is_entered:
             raise ClosedError(f"the share group {self.group_id!r} is used outside its block: enter it with `with`")
@@ -163,9 +163,9 @@ class ShareGroup(Generic[K, V]):
         check_reading(until, max_records, timeout)
         return _Records(self, self._reading(until, max_records), timeout)
 
-    def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "Reading":
-        ends = self._use().member.end_offsets() if until == "end" else None
-        return Reading(ends, max_records)
+    def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
+        ends = self._checked_acquisitions().member.end_offsets() if until == "end" else None
+        return IterationState(ends, max_records)
 
     @lifecycle.resumable
     def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
@@ -194,7 +194,7 @@ class ShareGroup(Generic[K, V]):
         _check_number("max_records", max_records, MAX_POLL_RECORDS)
         check_timeout(timeout)
         deadline = Deadline(timeout)
-        acquisitions = self._use()
+        acquisitions = self._checked_acquisitions()
         with self._exclusive():
             acquisitions.confirm(is_poll=True)
             acquisitions.switch_to(Unacknowledged(is_poll=True))
@@ -204,7 +204,7 @@ class ShareGroup(Generic[K, V]):
                 if item is None:
                     if found or not acquisitions.fetch(max_records, None, deadline):
                         break
-                    self._use()
+                    self._checked_acquisitions()
                 elif item.error is None:
                     found.append(item.record)
                 elif found:
@@ -216,9 +216,9 @@ class ShareGroup(Generic[K, V]):
             return found
 
     @lifecycle.resumable
-    def _next(self, reading: "Reading", timeout: float | None) -> ShareRecord[K, V]:
+    def _next(self, reading: "IterationState", timeout: float | None) -> ShareRecord[K, V]:
         """Return the next record, or raise StopIteration."""
-        self._use()
+        self._checked_acquisitions()
         with self._exclusive():
             deadline = None
             while (record := self._next_ready(reading)) is None:
@@ -228,11 +228,11 @@ class ShareGroup(Generic[K, V]):
                     self._acquisitions.is_stopped = False
                     self._acquisitions.return_ready()
                     raise StopIteration
-                self._use()
+                self._checked_acquisitions()
             return record
 
-    def _next_ready(self, reading: "Reading") -> ShareRecord[K, V] | None:
-        """Return the next record if it is already acquired. The caller has called `_use`. Takes no store lock."""
+    def _next_ready(self, reading: "IterationState") -> ShareRecord[K, V] | None:
+        """Return the next record if it is already acquired. The group must be entered. Takes no store lock."""
         acquisitions = self._acquisitions
         if acquisitions.in_flight is not reading.in_flight:
             acquisitions.switch_to(reading.in_flight)
@@ -246,7 +246,7 @@ class ShareGroup(Generic[K, V]):
         record: ShareRecord[K, V] = item.record
         return record
 
-    def _fetch(self, reading: "Reading", deadline: Deadline) -> bool:
+    def _fetch(self, reading: "IterationState", deadline: Deadline) -> bool:
         """Acquire more records, or wait for them. Return False at the end."""
         acquisitions = self._acquisitions
         if acquisitions.is_stopped or not reading.left:
@@ -279,7 +279,7 @@ class ShareGroup(Generic[K, V]):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._use().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
+        self._checked_acquisitions().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
@@ -298,7 +298,7 @@ class ShareGroup(Generic[K, V]):
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY:
             raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
-        acquisitions, record = self._use(), _checked(record)
+        acquisitions, record = self._checked_acquisitions(), _checked(record)
         if seconds:
             retention_ms = self._config.retention_ms(record.topic)
             if 1000 * seconds >= retention_ms:
@@ -320,7 +320,7 @@ class ShareGroup(Generic[K, V]):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._use().acknowledge(_checked(record), AcknowledgeType.REJECT)
+        self._checked_acquisitions().acknowledge(_checked(record), AcknowledgeType.REJECT)
 
     def commit(self) -> None:
         """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
@@ -331,7 +331,7 @@ class ShareGroup(Generic[K, V]):
             StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
             StoreFullError: The disk is full. The acknowledgements remain queued.
         """
-        self._use().commit()
+        self._checked_acquisitions().commit()
 
     # Workers
 
@@ -408,7 +408,7 @@ class ShareGroup(Generic[K, V]):
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return dict(sorted(self._use().member.lag().items()))
+        return dict(sorted(self._checked_acquisitions().member.lag().items()))
 
     def describe(self) -> list[dict[str, object]]:
         """Return the state of the group's partitions, for debugging.
@@ -422,10 +422,10 @@ class ShareGroup(Generic[K, V]):
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return self._use().member.describe()
+        return self._checked_acquisitions().member.describe()
 
 
-class Reading:
+class IterationState:
     """One iterator's progress. `left` is how many more records it may return, or negative for no limit."""
 
     __slots__ = ("ends", "in_flight", "is_over", "left")
@@ -440,7 +440,7 @@ class Reading:
 class _Records(Iterator[ShareRecord[K, V]], Generic[K, V]):
     """The records of a share group, one at a time. It remains usable after an error."""
 
-    def __init__(self, group: ShareGroup[K, V], reading: Reading, timeout: float | None) -> None:
+    def __init__(self, group: ShareGroup[K, V], reading: IterationState, timeout: float | None) -> None:
         self._group = group
         self._reading = reading
         self._timeout = timeout

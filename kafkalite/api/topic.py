@@ -72,9 +72,9 @@ class Topic(Generic[K, V]):
     @property
     def partition_count(self) -> int:
         """The current number of partitions, which are numbered from 0."""
-        return self._now().partition_count
+        return self._current_state().partition_count
 
-    def _now(self) -> TopicState:
+    def _current_state(self) -> TopicState:
         self._handle.check_open()
         return self._backend.topics.current(self._state)
 
@@ -130,7 +130,7 @@ class Topic(Generic[K, V]):
             check_partitions(partitions)
         wanted = _given(settings, config, may_be_none=partitions is not None)
         self._backend.topics.validate(wanted)
-        state = self._now()
+        state = self._current_state()
         config_table.check_topic(state.settings | wanted)
         if partitions is not None:
             state.partitions_to_add(partitions)  # raises InvalidPartitionsError
@@ -183,13 +183,13 @@ class Topic(Generic[K, V]):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._handle.check_writable()
-        commit, partition = self._one(
+        commit, partition = self._prepare_append(
             value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset, delay, deliver_at
         )
         self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._metadata(commit, partition)
 
-    def _one(
+    def _prepare_append(
         self,
         value: V,
         key: K | None,
@@ -220,7 +220,8 @@ class Topic(Generic[K, V]):
         if commit.error is not None:
             raise commit.error
         append = commit.appends[0]
-        return _new(RecordMetadata, (self.name, partition, NO_OFFSET if append[4] else commit.offsets[0], append[1][7]))
+        offset = NO_OFFSET if append.due_ms else commit.offsets[0]
+        return _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp))
 
     def append_many(
         self,
@@ -267,14 +268,14 @@ class Topic(Generic[K, V]):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._handle.check_writable()
-        commit = self._many(
+        commit = self._prepare_append_many(
             values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
         )
         if commit.appends or commit.expectations:
             self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._ranges(commit)
 
-    def _many(
+    def _prepare_append_many(
         self,
         values: Iterable[V],
         keys: Iterable[K | None] | None,
@@ -372,7 +373,7 @@ class Topic(Generic[K, V]):
         if partition is not None:
             encoder.check_partition(partition)
         partition_of = encoder.partition_of if partition is None else lambda _: partition
-        found = self._backend.get(self._whole(), raw_key, partition_of)
+        found = self._backend.get(self._topic_source(), raw_key, partition_of)
         return None if found is None else next(decode_records(found))
 
     def items(self) -> Iterator[Record[K, V]]:
@@ -392,9 +393,9 @@ class Topic(Generic[K, V]):
 
     def _table_reader(self) -> Reader:
         self._handle.check_open()
-        return self._backend.table_reader(self._whole())
+        return self._backend.table_reader(self._topic_source())
 
-    def _whole(self) -> Source:
+    def _topic_source(self) -> Source:
         return Source(self._state, self.key_serde, self.value_serde)
 
     def read(
@@ -474,7 +475,7 @@ class Topic(Generic[K, V]):
 
     def _source(self, partition: int | None, key: K | None, start: Position, until: Until) -> Source:
         """Validate the arguments of `read`, and resolve them to offsets."""
-        state = self._now()
+        state = self._current_state()
         raw_key = None if key is None else self._encoder.raw_key(key)
         if raw_key is not None and partition is None and state.settings["key_index"]:
             partition = self._encoder.partition_of(raw_key)
@@ -524,8 +525,10 @@ class Topic(Generic[K, V]):
         return Batches[K, V](self._tail_reader(n), self._store).records()
 
     def _tail_reader(self, n: int) -> Reader:
-        ranges = tail_offsets(self._backend, self._whole(), dict.fromkeys(range(self.partition_count), n))
-        return self._backend.reader([self._whole()._replace(ranges=list(ranges.values()))], follow=False, wait=None)
+        ranges = tail_offsets(self._backend, self._topic_source(), dict.fromkeys(range(self.partition_count), n))
+        return self._backend.reader(
+            [self._topic_source()._replace(ranges=list(ranges.values()))], follow=False, wait=None
+        )
 
     def beginning_offsets(self) -> dict[int, int]:
         """Look up where each partition starts.
@@ -591,7 +594,7 @@ class Topic(Generic[K, V]):
         self._handle.check_writable()
         if not isinstance(before, Mapping):
             raise ConfigError(f"before={before!r} is not valid: pass a mapping of partition to offset")
-        state = self._now()
+        state = self._current_state()
         for partition in before:
             state.log_id(partition)  # raises UnknownPartitionError
         _check_deletion(self.name, before, self._backend.topics.bounds(state, list(before)))

@@ -63,7 +63,7 @@ RECORD_OVERHEAD: Final = 24
 HEADER_OVERHEAD: Final = 16
 
 
-class Phase(Enum):
+class TransactionPhase(Enum):
     """The phase of a transaction, worded for errors."""
 
     NEW = "was not begun"
@@ -120,7 +120,7 @@ class _Batches:
         for is_scheduled in (False, True):
             self._open.pop((topic, partition, is_scheduled), None)
 
-    def grown(self, batch: PendingBatch, size: int) -> None:
+    def record_added(self, batch: PendingBatch, size: int) -> None:
         """Count a record that was added to a batch; a full batch takes no more."""
         batch.size += size
         self.bytes += size
@@ -238,7 +238,7 @@ class Transaction:
         self._group_offsets: list[GroupOffsets] = []
         self._max_block: float = settings["max_block_ms"] / 1000
         self._forks = lifecycle.forks
-        self._phase = Phase.NEW
+        self._phase = TransactionPhase.NEW
         self._why = ""
         self._lock = threading.RLock()
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
@@ -254,7 +254,7 @@ class Transaction:
     def __enter__(self) -> Self:
         self._refuse_forked()
         with self._lock:
-            if self._phase is not Phase.NEW:
+            if self._phase is not TransactionPhase.NEW:
                 raise TransactionStateError(f"this transaction {self._phase.value}: create a new one for each block")
             if self._group is not None and self._group._backend.identity is not self._backend.identity:
                 raise ConfigError(
@@ -269,7 +269,7 @@ class Transaction:
             except BaseException:
                 self._on_end()
                 raise
-            self._phase = Phase.OPEN
+            self._phase = TransactionPhase.OPEN
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -278,9 +278,9 @@ class Transaction:
         with self._lock:
             if error is not None:
                 self._end_after(error)
-            elif self._phase is Phase.OPEN:
+            elif self._phase is TransactionPhase.OPEN:
                 self._commit(self._max_block, may_try_again=False)
-            elif self._phase is Phase.UNKNOWN:
+            elif self._phase is TransactionPhase.UNKNOWN:
                 raise OutcomeUnknownError(self._why)
             elif self._why:
                 raise TransactionStateError(f"nothing was committed: {self._why}")
@@ -440,7 +440,7 @@ class Transaction:
             size = len(raw or b"") + len(raw_key or b"") + (header_size(pairs) if pairs else 0)
             encoder.check_size(size)
             size += RECORD_OVERHEAD + (HEADER_OVERHEAD * len(pairs) if pairs else 0)
-            self._check_room(size + MAX_OVERHEAD)
+            self._check_size(size + MAX_OVERHEAD)
             if partition is None:
                 partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
             encoder.check_partition(partition)
@@ -451,7 +451,7 @@ class Transaction:
             token = next(tokens) if due_ms is None else DueToken(due_ms)
             batch.has_headers = batch.has_headers or bool(pairs)
             batch.rows += (raw, raw_key, stamp, pairs, token)
-            self._batches.grown(batch, size)
+            self._batches.record_added(batch, size)
             if state in self._views and due_ms is None:
                 self._views[state].write(partition, raw_key, (raw, stamp, pairs))
         return delivery_of(batch, token)
@@ -553,7 +553,7 @@ class Transaction:
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
-            self._check_room(size + batches * MAX_OVERHEAD)
+            self._check_size(size + batches * MAX_OVERHEAD)
             if not parts:
                 for one in encoder.expectations_without_records(partition, expected_end_offset, expected_key_offset):
                     self._expectations.append(
@@ -616,7 +616,7 @@ class Transaction:
             self._encoders[topic] = found
         return found
 
-    def _check_room(self, more: int) -> None:
+    def _check_size(self, more: int) -> None:
         if self._batches.bytes + more > self._max_bytes:
             raise RecordTooLargeError(
                 f"the transaction has {self._batches.bytes} bytes, and {more} more would exceed the store's "
@@ -633,7 +633,7 @@ class Transaction:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def _check_open(self) -> None:
-        if self._phase is not Phase.OPEN:
+        if self._phase is not TransactionPhase.OPEN:
             raise TransactionStateError(
                 f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
             )
@@ -680,16 +680,16 @@ class Transaction:
         if self._forks != lifecycle.forks:
             return
         with self._lock:
-            if self._phase is Phase.OPEN:
+            if self._phase is TransactionPhase.OPEN:
                 self._abort("its producer or store was closed while it was open")
 
     def _abort(self, why: str, cause: BaseException | None = None) -> None:
-        if self._phase not in (Phase.OPEN, Phase.COMMITTING):
+        if self._phase not in (TransactionPhase.OPEN, TransactionPhase.COMMITTING):
             return
         self._why = why
-        self._finish(Phase.ABORTED, None, cause or TransactionStateError(f"nothing was committed: {why}"))
+        self._finish(TransactionPhase.ABORTED, None, cause or TransactionStateError(f"nothing was committed: {why}"))
 
-    def _finish(self, phase: Phase, commit: Commit | None, error: BaseException | None) -> None:
+    def _finish(self, phase: TransactionPhase, commit: Commit | None, error: BaseException | None) -> None:
         """End the transaction. Without an error, `commit` is stored; with one, it may be."""
         self._phase = phase
         try:
@@ -701,7 +701,7 @@ class Transaction:
             self._batches.settle(commit if error is None else None, error)
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
-        self._phase = Phase.COMMITTING
+        self._phase = TransactionPhase.COMMITTING
         commit = Commit()
         try:
             if self._group is not None:
@@ -714,17 +714,17 @@ class Transaction:
                 self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:
-                self._phase = Phase.OPEN
+                self._phase = TransactionPhase.OPEN
             else:
                 self._settle_failed(commit, failure)
             raise
-        self._finish(Phase.COMMITTED, commit, None)
+        self._finish(TransactionPhase.COMMITTED, commit, None)
 
     def _settle_failed(self, commit: Commit, failure: BaseException) -> None:
         """End a transaction whose commit raised, by the rules of `Writer.commit_transaction`."""
         is_refused = commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
         if commit.is_done and commit.error is None and not isinstance(failure, KafkaliteError):  # interrupted
-            self._finish(Phase.COMMITTED, commit, None)
+            self._finish(TransactionPhase.COMMITTED, commit, None)
         elif is_refused or not any(isinstance(one, OutcomeUnknownError) for one in (failure, failure.__cause__)):
             self._abort(f"its commit failed: {failure}", failure)
         else:
@@ -735,7 +735,7 @@ class Transaction:
                 "topics first"
             )
             self._why = str(unknown)
-            self._finish(Phase.UNKNOWN, commit, unknown)
+            self._finish(TransactionPhase.UNKNOWN, commit, unknown)
             if isinstance(failure, KafkaliteError):
                 raise unknown from failure
 

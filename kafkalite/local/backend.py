@@ -28,7 +28,7 @@ from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic
 from kafkalite.errors import UnsupportedError
-from kafkalite.local.cleaning import keep_clean
+from kafkalite.local.cleaning import start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
@@ -42,7 +42,7 @@ from kafkalite.system.member_file import HEARTBEAT
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
-    from kafkalite.local.transactions.transactional_id import Identity
+    from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
     from kafkalite.stats import PartitionStats, Stats
     from kafkalite.storage.stats import PartitionWatch
 
@@ -58,7 +58,7 @@ def open_local(
     )
     try:
         if not read_only:
-            keep_clean(engine)
+            start_cleaner(engine)
             if not engine.is_read_only:
                 timer_of(engine).catch_up()
     except BaseException:
@@ -85,7 +85,7 @@ class LocalBackend:
         self._read_only = read_only
         self.is_private = is_private
         self._pid = disk.process_id()
-        self._identities: dict[str, Identity] = {}
+        self._id_claims: dict[str, TransactionalIdClaim] = {}
         """This handle's claims of transactional ids. Each is kept until another producer claims the id."""
 
     @property
@@ -120,9 +120,9 @@ class LocalBackend:
     def writer(self, settings: Mapping[str, Any]) -> Writer:
         identity = None
         if (name := settings["transactional_id"]) is not None:
-            from kafkalite.local.transactions.transactional_id import identity_of
+            from kafkalite.local.transactions.transactional_id import claim_of
 
-            identity = identity_of(self._engine, name, self._identities)
+            identity = claim_of(self._engine, name, self._id_claims)
         return LocalWriter(self._engine, settings, identity)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
@@ -236,7 +236,7 @@ class LocalAdmin:
 
     def alter(self, settings: Mapping[str, Any]) -> None:
         catalog_changes.alter_store(self._engine, settings)
-        keep_clean(self._engine)
+        start_cleaner(self._engine)
 
     def flush(self, timeout: float | None) -> None:
         self._engine.flush(timeout)

@@ -5,7 +5,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 
 
-def keep_clean(engine: Engine) -> None:
+def start_cleaner(engine: Engine) -> None:
     """Clean regularly while the store is open. Call it again after the store's settings change."""
     if not engine.is_read_only:
         scheduler_of(engine).start(engine, _expire_groups)

@@ -14,16 +14,16 @@ from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from kafkalite.local.transactions.transactional_id import Identity
+    from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
 
 
 class LocalWriter:
     """A `Writer` on an engine. Transactions need the groups, so their modules are imported on first use."""
 
-    def __init__(self, engine: Engine, settings: Mapping[str, Any], identity: "Identity | None") -> None:
+    def __init__(self, engine: Engine, settings: Mapping[str, Any], identity: "TransactionalIdClaim | None") -> None:
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._engine = engine
-        self._identity = identity
+        self._id_claim = identity
         self._has_claimed = False
         self._max_block: float = settings["max_block_ms"] / 1000
 
@@ -43,8 +43,8 @@ class LocalWriter:
         self._engine.commit_all(commits, timeout)
 
     def claim(self, timeout: float) -> None:
-        if self._identity is not None:
-            self._identity.claim(timeout)
+        if self._id_claim is not None:
+            self._id_claim.claim(timeout)
             if not self._has_claimed:  # the handle's producers share one claim
                 self.settle(timeout)
                 self._has_claimed = True
@@ -57,7 +57,7 @@ class LocalWriter:
     def commit_transaction(self, commit: Commit, timeout: float) -> None:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
-        TransactionCommit(self._engine, commit, self._identity, self._max_block).run(timeout)
+        TransactionCommit(self._engine, commit, self._id_claim, self._max_block).run(timeout)
 
     def settle(self, timeout: float | None) -> None:
         self._engine.settle(timeout)

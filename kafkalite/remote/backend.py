@@ -1,7 +1,7 @@
 """The backend on a Kafka connection.
 
 confluent-kafka reads, runs consumer groups and sends Kafka's administrative requests, on any cluster. If the broker
-advertises kafkalite's extension APIs, a `Connection` of our own carries commits, key lookups and the rest.
+advertises kafkalite's extension APIs, a `ClusterConnection` of our own carries commits, key lookups and the rest.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ from kafkalite.log import log
 from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
 from kafkalite.protocol.apis.share_fetch import SHARE_FETCH
-from kafkalite.remote.connection import Connection
+from kafkalite.remote.connection import ClusterConnection
 from kafkalite.remote.failure import unsupported
 from kafkalite.remote.kafka.admin import KafkaAdmin
 from kafkalite.remote.kafka.cluster import KafkaCluster, hosts_of
@@ -52,8 +52,8 @@ SHARE_FETCH_VERSION: Final = 2
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
     """Connect to the cluster at `kafka://HOST:PORT`, with the settings of the connection."""
     cluster = KafkaCluster(url, settings)
-    cluster.reach()
-    connection = Connection(hosts_of(url), settings)
+    cluster.connect()
+    connection = ClusterConnection(hosts_of(url), settings)
     try:
         versions = connection.versions(settings["socket_connection_setup_timeout_ms"] / 1000)
     except AuthenticationError as error:  # librdkafka was accepted: it may trust other certificates than Python does
@@ -84,7 +84,7 @@ class RemoteBackend:
 
     is_remote = True
 
-    def __init__(self, cluster: KafkaCluster, connection: Connection, opener: Callable[[], Backend]) -> None:
+    def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:
         server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name

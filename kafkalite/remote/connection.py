@@ -1,8 +1,8 @@
 """A blocking connection to a cluster's leader, for the requests that confluent-kafka cannot send.
 
 One broker of a kafkalite cluster leads all partitions, and Metadata names it as the controller, so nothing is routed.
-A `Link` is one socket with one request in flight. A `Connection` keeps idle links, so that threads do not wait for each
-other. It holds no lock, and a forked child opens its own links.
+A `BrokerLink` is one socket with one request in flight. A `ClusterConnection` keeps idle links, so that threads do not
+wait for each other. It holds no lock, and a forked child opens its own links.
 """
 
 import contextlib
@@ -71,7 +71,7 @@ class LeaderInfo(NamedTuple):
     max_request_bytes: int = 0
 
 
-class Link:
+class BrokerLink:
     """One socket to a broker, for one thread at a time. After an `OSError`, it can only be closed."""
 
     def __init__(self, address: Address, connected: socket.socket, client_id: str) -> None:
@@ -132,7 +132,7 @@ class Link:
         return b"".join(parts)
 
 
-class Connection:
+class ClusterConnection:
     """The connection to a cluster. Threads may share it, and it works in a forked child. Creating one does not block.
 
     Args:
@@ -154,8 +154,8 @@ class Connection:
         self._turns = count()
         self._tls = _tls_context(settings) if "SSL" in settings["security_protocol"] else None
         self._is_closed = False
-        self._idle: list[tuple[int, Link]] = []
-        self._busy: dict[Link, int] = {}
+        self._idle: list[tuple[int, BrokerLink]] = []
+        self._busy: dict[BrokerLink, int] = {}
         """As in `_idle`, each link comes with the id of the process that opened it."""
 
     def versions(self, timeout: float | None = DEFAULT_TIMEOUT) -> dict[int, range]:
@@ -214,7 +214,7 @@ class Connection:
             retries.wait()
 
     @contextlib.contextmanager
-    def link(self, deadline: Deadline) -> Iterator[Link]:
+    def link(self, deadline: Deadline) -> Iterator[BrokerLink]:
         """Lend a link to the leader. An exception in the block closes it. Raises `OSError`, `NotLeaderError`."""
         self.check_open()
         pid = disk.process_id()
@@ -233,12 +233,12 @@ class Connection:
         self._idle.append((pid, link))
         self._trim(0 if self._is_closed else MAX_IDLE_LINKS)
 
-    def as_user(self, mechanism: str, name: str, password: str) -> "Connection":
+    def as_user(self, mechanism: str, name: str, password: str) -> "ClusterConnection":
         """Return a new connection to the same brokers, with another login."""
         protocol = "SASL_PLAINTEXT" if self._tls is None else "SASL_SSL"
         login = {"sasl_mechanism": mechanism, "sasl_username": name, "sasl_password": password}
         brokers = ",".join(f"{host}:{port}" for host, port in self._brokers)
-        return Connection(brokers, {**self._settings, **login, "security_protocol": protocol})
+        return ClusterConnection(brokers, {**self._settings, **login, "security_protocol": protocol})
 
     def offset_metadata(self, group_id: str) -> dict[tuple[str, int], str]:
         """Return the metadata of a group's committed offsets, from its coordinator in any Kafka cluster.
@@ -281,7 +281,7 @@ class Connection:
             while len(self._idle) > kept:
                 self._idle.pop(0)[1].close()
 
-    def _idle_link(self, pid: int) -> Link | None:
+    def _idle_link(self, pid: int) -> BrokerLink | None:
         with contextlib.suppress(IndexError):
             while True:
                 owner, link = self._idle.pop()
@@ -294,12 +294,12 @@ class Connection:
         brokers = self._brokers
         return brokers[next(self._turns) % len(brokers)]
 
-    def renew_login(self, link: Link, deadline: Deadline) -> None:
+    def renew_login(self, link: BrokerLink, deadline: Deadline) -> None:
         """Authenticate again on a link whose login is about to expire (KIP-368)."""
         if link.expiry.passed():
             self._authenticate(link, deadline)
 
-    def open_leader(self, deadline: Deadline) -> Link:
+    def open_leader(self, deadline: Deadline) -> BrokerLink:
         """Open a link to the leader, which the caller closes. Raises `OSError`, `NotLeaderError`."""
         link = self._open(self._next_broker(), deadline)
         try:
@@ -318,7 +318,7 @@ class Connection:
         self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
         return link
 
-    def _find_leader(self, link: Link, deadline: Deadline) -> Address:
+    def _find_leader(self, link: BrokerLink, deadline: Deadline) -> Address:
         """Ask a broker for the leader's address, and remember those of all brokers."""
         request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
         metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
@@ -329,7 +329,7 @@ class Connection:
             raise NotLeaderError("the cluster has no leader")
         return addresses[metadata.controller_id]
 
-    def _open(self, address: Address, deadline: Deadline) -> Link:
+    def _open(self, address: Address, deadline: Deadline) -> BrokerLink:
         """Connect to a broker and authenticate."""
         deadline = Deadline(_seconds(deadline, SETUP_TIMEOUT))
         with contextlib.ExitStack() as on_error:
@@ -346,13 +346,13 @@ class Connection:
                         f"the certificate of {address[0]}:{address[1]} is not trusted ({error.verify_message}): check "
                         "ssl_ca_location and the host name"
                     ) from error
-            link = Link(address, connected, self._settings["client_id"])
+            link = BrokerLink(address, connected, self._settings["client_id"])
             if "SASL" in self._settings["security_protocol"]:
                 self._authenticate(link, deadline)
             on_error.pop_all()
         return link
 
-    def _authenticate(self, link: Link, deadline: Deadline) -> None:
+    def _authenticate(self, link: BrokerLink, deadline: Deadline) -> None:
         mechanism, name, password = (self._settings[f"sasl_{one}"] for one in ("mechanism", "username", "password"))
         if name is None or password is None:
             raise ConfigError("SASL requires sasl_username and sasl_password: set both")
@@ -380,7 +380,7 @@ class Connection:
 class Retries:
     """The attempts of one call. As a context manager, it suppresses the errors that another attempt may not have."""
 
-    def __init__(self, connection: Connection, timeout: float | None) -> None:
+    def __init__(self, connection: ClusterConnection, timeout: float | None) -> None:
         self.deadline = Deadline(None if timeout is None else max(timeout, MIN_TIMEOUT))
         self.error: BaseException | None = None
         self._connection = connection

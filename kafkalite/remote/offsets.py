@@ -14,7 +14,7 @@ from kafkalite.protocol.apis.list_offsets import (
     ListOffsetsTopic,
 )
 from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection, Retries
 from kafkalite.remote.failure import KINDS, MOVING
 
 LATEST: Final = -1
@@ -26,7 +26,12 @@ PARTITIONS_PER_REQUEST: Final = 10_000
 
 
 def list_offsets(
-    connection: Connection, topic: str, partitions: Sequence[int], timestamp_ms: int, *, is_committed: bool = True
+    connection: ClusterConnection,
+    topic: str,
+    partitions: Sequence[int],
+    timestamp_ms: int,
+    *,
+    is_committed: bool = True,
 ) -> dict[int, int]:
     """Return each partition's offset for a timestamp, `EARLIEST` or `LATEST`."""
     found: dict[int, int] = {}

@@ -48,7 +48,7 @@ RETRY_SECONDS: Final = 1.0
 _new = tuple.__new__
 
 
-class Item(NamedTuple):
+class AcquiredRecord(NamedTuple):
     """An acquired record. If it cannot be deserialized, `error` is raised in its place."""
 
     partition: TopicPartition
@@ -64,7 +64,7 @@ class Unacknowledged:
     __slots__ = ("is_poll", "items")
 
     def __init__(self, *, is_poll: bool = False) -> None:
-        self.items: dict[tuple[str, int, int], Item] = {}
+        self.items: dict[tuple[str, int, int], AcquiredRecord] = {}
         self.is_poll = is_poll
 
 
@@ -84,13 +84,13 @@ class Acquisitions:
         self._group_id = config.group_id
         self._is_worker = is_worker
         self._is_closed = False
-        self._pace = Pace()
+        self._sizer = AcquisitionSizer()
         self._record_bytes: dict[TopicPartition, int] = {}
         self._exchanging = threading.RLock()
         self._lock = threading.RLock()
         lifecycle.register_lock(self._exchanging)
         lifecycle.register_lock(self._lock)
-        self._ready: deque[Item] = deque()
+        self._ready: deque[AcquiredRecord] = deque()
         self._pending: dict[TopicPartition, list[Acknowledgement]] = {}
         self._refused: list[str] = []
         self._is_write_scheduled = False
@@ -144,7 +144,7 @@ class Acquisitions:
                 in_flight.items.clear()
             self._schedule_write()
 
-    def take(self) -> Item | None:
+    def take(self) -> AcquiredRecord | None:
         """Put the next ready record in flight. Skips records whose locks have expired."""
         now_ms = clock.boot_ms()
         with self._lock:
@@ -158,7 +158,7 @@ class Acquisitions:
                     self._add_pending(item, AcknowledgeType.RETURN)
         return None
 
-    def put_back(self, item: Item) -> None:
+    def put_back(self, item: AcquiredRecord) -> None:
         """Make an in-flight record the next ready one."""
         with self._lock:
             del self.in_flight.items[item.record[:3]]
@@ -213,13 +213,15 @@ class Acquisitions:
                 "expect these records again; if their locks expired, allow more time with acquire_timeout_ms="
             )
 
-    def _add_pending(self, item: Item, kind: AcknowledgeType, delay_ms: int = 0, message: str | None = None) -> None:
+    def _add_pending(
+        self, item: AcquiredRecord, kind: AcknowledgeType, delay_ms: int = 0, message: str | None = None
+    ) -> None:
         """Queue an acknowledgement, merged with the previous one if possible. The caller holds `_lock`."""
         if item.error is not None and kind is AcknowledgeType.REJECT:
             message = undecodable(item.error)
         offset, pending = item.record.offset, self._pending.setdefault(item.partition, [])
         if pending and message is None and pending[-1][1:] == (offset - 1, kind, delay_ms, None):
-            pending[-1] = _new(Acknowledgement, (pending[-1][0], offset, kind, delay_ms, None))
+            pending[-1] = _new(Acknowledgement, (pending[-1].first, offset, kind, delay_ms, None))
         else:
             pending.append(Acknowledgement(offset, offset, kind, delay_ms, message))
 
@@ -247,7 +249,7 @@ class Acquisitions:
     def next_count(self) -> int:
         """Return how many records to acquire next, based on the member's pace and the size of the records."""
         size = max(self._record_bytes.values(), default=0)
-        return max(1, min(self._pace.next(), MAX_ACQUIRED_BYTES // max(1, size)))
+        return max(1, min(self._sizer.next(), MAX_ACQUIRED_BYTES // max(1, size)))
 
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
@@ -290,12 +292,12 @@ class Acquisitions:
             self._add_ready(exchange.acquired)
 
     def _add_ready(self, batches: Sequence[AcquiredBatch]) -> None:
-        items: list[Item] = []
+        items: list[AcquiredRecord] = []
         for batch in batches:
             partition = TopicPartition(batch.fetched.source.topic.name, batch.fetched.partition)
             self._record_bytes[partition] = batch.record_bytes
             items += _deserialize(partition, batch)
-        self._pace.begin(len(items))
+        self._sizer.begin(len(items))
         with self._lock:
             self._ready.extend(items)
         if self._is_worker and len(items) > 1:
@@ -310,7 +312,7 @@ class Acquisitions:
         self._schedule_write()
 
 
-class Pace:
+class AcquisitionSizer:
     """How many records to acquire at a time: as many as the member processes in `BATCH_SECONDS`, found by doubling."""
 
     __slots__ = ("_began", "_count", "_want")
@@ -348,20 +350,20 @@ def _weak_task(method: Callable[..., None], *arguments: object) -> Callable[[], 
     return task
 
 
-def _deserialize(partition: TopicPartition, batch: AcquiredBatch) -> list[Item]:
+def _deserialize(partition: TopicPartition, batch: AcquiredBatch) -> list[AcquiredRecord]:
     source, columns = batch.fetched.source, batch.fetched.columns
     try:
         keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
         values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
     except DeserializationError:
         raw = _records(partition, batch, columns.keys, columns.values)
-        return [_deserialize_one(source, Item(partition, record, None, batch.until_ms)) for record in raw]
+        return [_deserialize_one(source, AcquiredRecord(partition, record, None, batch.until_ms)) for record in raw]
     records = _records(partition, batch, keys, values)
     rows = zip(repeat(partition), records, repeat(None), repeat(batch.until_ms), repeat(False))
-    return [_new(Item, row) for row in rows]
+    return [_new(AcquiredRecord, row) for row in rows]
 
 
-def _deserialize_one(source: Source, item: Item) -> Item:
+def _deserialize_one(source: Source, item: AcquiredRecord) -> AcquiredRecord:
     """Deserialize one record of a batch that cannot be deserialized as a whole."""
     raw = item.record
     try:

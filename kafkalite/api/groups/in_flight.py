@@ -19,7 +19,7 @@ Write = Callable[[int], None]
 
 
 class InFlight:
-    """The in-flight records of one batch. The background thread may truncate `offsets` at any time."""
+    """The in-flight records of one batch. The heartbeat thread may truncate `offsets` at any time."""
 
     __slots__ = ("_stamps", "columns", "fetched", "offsets", "partition", "records", "start")
 
@@ -52,7 +52,7 @@ class InFlight:
         """Return the number of delivered records. Timestamps are consumed after offsets, so truncation skips none."""
         return len(self.columns) - length_hint(self._stamps)
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """End the run before its next record."""
         self.offsets.clear()
 
@@ -77,11 +77,11 @@ class InFlightBatch:
         self._start = self.position(confirms=True)
         return self._start
 
-    def cut(self) -> None:
+    def interrupt(self) -> None:
         """Do nothing: the records were all delivered together."""
 
 
-class Ending(Iterator[Any]):
+class ConfirmAtEnd(Iterator[Any]):
     """The end of an iterator: requesting another record confirms the previous ones."""
 
     def __init__(self, on_end: Callable[[], object]) -> None:

@@ -15,14 +15,14 @@ from kafkalite.model import Record
 
 
 class Outcome(Enum):
-    """How an attempt ended, unless it was with a `Failure`."""
+    """How an attempt ended, unless it was with a `AttemptFailure`."""
 
     HANDLED = "the handler returned"
     NOT_AWAITED = "the handler returned work that nobody awaits"
     ABANDONED = "the process is exiting"
 
 
-class Failure(NamedTuple):
+class AttemptFailure(NamedTuple):
     """An exception and its traceback, as text. The exception itself would keep the handler's objects alive."""
 
     text: str
@@ -40,29 +40,31 @@ class Attempt:
     log_id: int
     number: int
     """Counted from 1."""
-    runs_alone: bool
+    is_isolated: bool
     """Whether the record was in flight when a worker died. If that happens again, it must be the only suspect."""
     retention_ms: float
     """That of the record's topic."""
     seat: int = 0
-    outcome: Outcome | Failure = Outcome.ABANDONED
+    outcome: Outcome | AttemptFailure = Outcome.ABANDONED
 
 
-def failure_of(error: BaseException) -> Failure:
+def failure_of(error: BaseException) -> AttemptFailure:
     """Describe an exception of the user's code, without the frame that caught it."""
     with suppress(Exception):  # its attributes are the user's code too
         return _described(error)
-    return Failure(_text(error))
+    return AttemptFailure(_text(error))
 
 
-def _described(error: BaseException) -> Failure:
+def _described(error: BaseException) -> AttemptFailure:
     frames = error.__traceback__ and error.__traceback__.tb_next
     lines = "\n".join(text_of(one).rstrip() for one in traceback.format_exception(type(error), error, frames))
     leaves = sorted(_leaves(error), key=lambda one: not isinstance(one, DoNotRetry))
     text = text_of("; ".join(dict.fromkeys(map(_text_with_cause, leaves))))
     delay = max((one.seconds for one in leaves if isinstance(one, RetryAfter)), default=None)
     is_deliberate = isinstance(error, RetryAfter | DoNotRetry) and error.__context__ is None
-    return Failure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(leaves[0], DoNotRetry))
+    return AttemptFailure(
+        text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(leaves[0], DoNotRetry)
+    )
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
@@ -81,7 +83,7 @@ def _text(error: BaseException) -> str:
     return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
 
 
-def call(handler: Callable[..., object], *arguments: object) -> Outcome | Failure:
+def call(handler: Callable[..., object], *arguments: object) -> Outcome | AttemptFailure:
     """Call a blocking handler."""
     try:
         result = handler(*arguments)
@@ -90,18 +92,20 @@ def call(handler: Callable[..., object], *arguments: object) -> Outcome | Failur
     return _not_awaited(result) if result is not None and inspect.isawaitable(result) else Outcome.HANDLED
 
 
-async def call_async(seconds: float | None, handler: Callable[..., Any], *arguments: object) -> Outcome | Failure:
+async def call_async(
+    seconds: float | None, handler: Callable[..., Any], *arguments: object
+) -> Outcome | AttemptFailure:
     """Await a handler, and cancel it after this many seconds."""
     limit = asyncio.timeout(seconds)
     try:
         async with limit:
             result = await handler(*arguments)
     except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  (as above)
-        outcome: Outcome | Failure = failure_of(error)
+        outcome: Outcome | AttemptFailure = failure_of(error)
     else:
         outcome = _not_awaited(result) if inspect.iscoroutine(result) else Outcome.HANDLED
     if limit.expired():  # even if the handler suppressed the cancellation
-        failure = outcome if isinstance(outcome, Failure) else Failure("")
+        failure = outcome if isinstance(outcome, AttemptFailure) else AttemptFailure("")
         return failure._replace(text=f"a timeout after job_timeout={seconds:g} s")
     return outcome
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_batch
 from kafkalite.api.handle import Owner
-from kafkalite.api.workers.attempt import Attempt, Failure
-from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.attempt import Attempt, AttemptFailure
+from kafkalite.api.workers.link import SupervisorLink
 from kafkalite.api.workers.messages import LETTERS, MAX_KILLS, History, Job, Retrying, position_text
 from kafkalite.backend import Fetched, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
@@ -50,7 +50,9 @@ class _Taken(NamedTuple):
 class ConsumerWork:
     """The records of a consumer group. `finish` waits for the attempts that match a condition, and settles them."""
 
-    def __init__(self, store: Owner, job: Job, link: Link, finish: Callable[[Callable[[Attempt], bool]], None]) -> None:
+    def __init__(
+        self, store: Owner, job: Job, link: SupervisorLink, finish: Callable[[Callable[[Attempt], bool]], None]
+    ) -> None:
         self._job = job
         self._link = link
         self._finish = finish
@@ -78,7 +80,7 @@ class ConsumerWork:
 
     def maintain(self) -> None:
         """Apply changes of the group, and resume the partitions whose retries are due."""
-        member = self.group._entered()
+        member = self.group._checked_member()
         member.sync()
         epoch = member.member_id, member.epoch
         is_new = epoch != self._epoch
@@ -104,7 +106,7 @@ class ConsumerWork:
 
     def take(self, _free: int, *, may_wait: bool) -> Attempt | None:
         """Return the next record. Returns None at the end, when stopping, or if there is none and it may not wait."""
-        member, link = self.group._entered(), self._link
+        member, link = self.group._checked_member(), self._link
         while not link.is_stopping:
             self.maintain()
             if (partition := member.ready(self._ends)) is not None:
@@ -136,7 +138,7 @@ class ConsumerWork:
         self._histories[log_id] = known
         history = known.of(taken.offset)
         if history.kills >= MAX_KILLS or history.attempts >= self._job.max_attempts:
-            self._discard_killer(taken, history)
+            self._discard_poison_record(taken, history)
             return None
         if history.due_ms and history.due_ms > clock.boot_ms():
             self._wait(taken, history.due_ms)
@@ -148,7 +150,7 @@ class ConsumerWork:
             return None
         attempt = Attempt(record, log_id, history.attempts + 1, history.kills > 0, topic.retention_ms)
         self._taken[attempt] = taken
-        self.group._entered().paused.add(taken.partition)
+        self.group._checked_member().paused.add(taken.partition)
         return attempt
 
     # Outcomes
@@ -169,21 +171,21 @@ class ConsumerWork:
         self._link.send(Retrying(attempt.log_id, history))
         self._wait(taken, due_ms)
 
-    def discard(self, attempt: Attempt, failure: Failure) -> None:
+    def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         """Apply `on_error` to a record that has failed permanently."""
         why = f"failed {attempt.number} times, most recently with {failure.text}"
         self._discard(self._taken.pop(attempt), why, attempt.number, failure.lines)
 
     def _is_current(self, taken: _Taken) -> bool:
         """Return whether the partition is still at this record. It may have been lost, truncated or replaced."""
-        member = self.group._entered()
+        member = self.group._checked_member()
         return (
             member.positions.get(taken.partition) == taken.position
             and member.owned[taken.partition][0].topic_id == taken.fetched.source.topic.topic_id
         )
 
     def _settle(self, taken: _Taken, *, is_finished: bool) -> None:
-        member = self.group._entered()
+        member = self.group._checked_member()
         if self._is_current(taken):
             member.settle(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
         member.paused.discard(taken.partition)
@@ -192,10 +194,10 @@ class ConsumerWork:
         is_current = self._is_current(taken)
         self._settle(taken, is_finished=False)
         if is_current:
-            self.group._entered().paused.add(taken.partition)
+            self.group._checked_member().paused.add(taken.partition)
             self._due_ms[taken.partition] = due_ms
 
-    def _discard_killer(self, taken: _Taken, history: History) -> None:
+    def _discard_poison_record(self, taken: _Taken, history: History) -> None:
         why, attempts = f"killed its worker {history.kills} times", history.kills
         if history.attempts >= self._job.max_attempts:
             attempts = history.attempts

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 Pipe: TypeAlias = "_ConnectionBase[Any, Any]"
 
 
-class Link:
+class SupervisorLink:
     """The pipe and the shared memory. One thread at a time may send; any thread or signal handler may call `stop`."""
 
     def __init__(self, connection: Pipe, words: Any) -> None:

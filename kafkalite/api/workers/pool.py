@@ -131,7 +131,7 @@ class WorkerStatus(NamedTuple):
     """The record that has been in flight the longest."""
 
 
-class Status(NamedTuple):
+class PoolStatus(NamedTuple):
     """The pool's current state."""
 
     workers: tuple[WorkerStatus, ...]
@@ -166,10 +166,10 @@ def run(
     retries: int = 4,
     on_error: Literal["raise", "skip", "dead_letter"] | None = None,
     dead_letter: "str | Topic[Any, Any] | None" = None,
-    watch: Callable[[Status], object] | None = None,
+    watch: Callable[[PoolStatus], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
     **options: Unpack[Options],
-) -> Status:
+) -> PoolStatus:
     """Implement `ConsumerGroup.run`. This thread calls `watch` periodically."""
     check_count("workers", workers, MAX_WORKERS)
     attempts = _attempts(retries)
@@ -185,11 +185,11 @@ def run(
     check_picklable(job)
     if settings["dead_letter"] is not None:  # no producer will create it, so do not wait for it
         backend.topics.get(settings["dead_letter"])
-    group._stops = False
+    group._stop_requested = False
     names = group._subscription.serdes if job.handling.until is None else ()
-    if not wait_for_topics(names, backend.topics.get, lambda: group._stops):
-        group._stops = False
-        return Status((), is_stopping=True)
+    if not wait_for_topics(names, backend.topics.get, lambda: group._stop_requested):
+        group._stop_requested = False
+        return PoolStatus((), is_stopping=True)
     check_topics(backend, group._subscription, settings["dead_letter"])
     _warn_of_idle_workers(group, workers)
     return _Pool(group, backend, job, workers, watch, watch_seconds).run()
@@ -202,10 +202,10 @@ def run_share_group(
     workers: int = 1,
     retries: int | None = None,
     dead_letter: "str | Topic[Any, Any] | None" = None,
-    watch: Callable[[Status], object] | None = None,
+    watch: Callable[[PoolStatus], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
     **options: Unpack[Options],
-) -> Status:
+) -> PoolStatus:
     """Implement `ShareGroup.run`. This thread calls `watch` periodically."""
     check_count("workers", workers, MAX_WORKERS)
     group._check_open()
@@ -218,7 +218,7 @@ def run_share_group(
     )  # fmt: skip
     check_picklable(job)
     group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
-    group._stops = False
+    group._stop_requested = False
     return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
 
 
@@ -362,7 +362,7 @@ class _Pool:
         backend: Backend,
         job: Job,
         workers: int,
-        watch: Callable[[Status], object] | None,
+        watch: Callable[[PoolStatus], object] | None,
         watch_seconds: float,
     ) -> None:
         self._group = group
@@ -390,7 +390,7 @@ class _Pool:
         """Whether any worker has imported the main module."""
         self._failure: WorkerError | None = None
 
-    def run(self) -> Status:
+    def run(self) -> PoolStatus:
         """Run until all workers have exited."""
         try:
             with _recording_signals(self._signals):
@@ -398,16 +398,16 @@ class _Pool:
                     self._round()
         finally:
             self._kill()
-            self._group._stops = False
+            self._group._stop_requested = False
         if self._watch is not None:
             self._watch(self.status())
         if self._failure is not None:
             raise self._failure
         return self.status()
 
-    def status(self) -> Status:
+    def status(self) -> PoolStatus:
         """Return the pool's current state."""
-        return Status(tuple(map(self._status_of, self._slots)), self._is_stopping)
+        return PoolStatus(tuple(map(self._status_of, self._slots)), self._is_stopping)
 
     def _status_of(self, slot: _Slot) -> WorkerStatus:
         state: Literal["starting", "running", "waiting", "ended"] = "waiting"
@@ -427,7 +427,7 @@ class _Pool:
 
     def _round(self) -> None:
         """Start the workers that are due, and check on all of them."""
-        if (self._signals or self._group._stops) and not self._is_stopping:
+        if (self._signals or self._group._stop_requested) and not self._is_stopping:
             self._stop()
             _log.info("stopping: finishing the in-flight records; a second signal exits immediately")
         if len(self._signals) > 1:

@@ -10,8 +10,8 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.api.handle import Owner
-from kafkalite.api.workers.attempt import Attempt, Failure
-from kafkalite.api.workers.link import Link
+from kafkalite.api.workers.attempt import Attempt, AttemptFailure
+from kafkalite.api.workers.link import SupervisorLink
 from kafkalite.api.workers.messages import LETTERS, Job, position_text
 from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
@@ -34,7 +34,7 @@ def with_current_topics(config: ShareConfig, backend: Backend) -> ShareConfig:
     return config._replace(sources=sources, dead_letter=config.dead_letter and find(config.dead_letter.name))
 
 
-def _wait_for_topics(config: ShareConfig, backend: Backend, link: Link, *, may_wait: bool) -> ShareConfig:
+def _wait_for_topics(config: ShareConfig, backend: Backend, link: SupervisorLink, *, may_wait: bool) -> ShareConfig:
     """Return `with_current_topics` once they exist. No producer would create a dead letter topic, so that fails."""
     is_logged = False
     while not link.is_stopping:
@@ -53,7 +53,7 @@ def _wait_for_topics(config: ShareConfig, backend: Backend, link: Link, *, may_w
 class ShareWork:
     """The records of a share group. The methods are those of `ConsumerWork`."""
 
-    def __init__(self, store: Owner, job: Job, link: Link) -> None:
+    def __init__(self, store: Owner, job: Job, link: SupervisorLink) -> None:
         self._job = job
         self._link = link
         config = job.subscription
@@ -100,8 +100,10 @@ class ShareWork:
         log_id = link.log_id(record.topic, record.partition)
         may_be_suspect = record.delivery_count > 1 and self._job.handling.concurrency > 1
         history = link.history(log_id, record.offset) if may_be_suspect else None
-        runs_alone = history is not None and history.kills > 0
-        return Attempt(record, log_id, record.delivery_count, runs_alone, self.group._config.retention_ms(record.topic))
+        is_isolated = history is not None and history.kills > 0
+        return Attempt(
+            record, log_id, record.delivery_count, is_isolated, self.group._config.retention_ms(record.topic)
+        )
 
     def accept(self, attempt: Attempt) -> None:
         """Accept a record."""
@@ -115,7 +117,7 @@ class ShareWork:
         """Release a record with a delay."""
         self._acknowledge(attempt.record, AcknowledgeType.RELEASE, seconds)
 
-    def discard(self, attempt: Attempt, failure: Failure) -> None:
+    def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         """Reject a record that has failed permanently."""
         why = f"failed at delivery {attempt.number} of {self._job.max_attempts} with {failure.text}"
         self._reject(attempt.record, why, failure.lines)

@@ -44,9 +44,9 @@ from typing import Any, Final
 
 from kafkalite.api.handle import Handle
 from kafkalite.api.retries import EXPIRES, expires_within
-from kafkalite.api.workers.attempt import Attempt, Failure, Outcome, call, call_async, failure_of
+from kafkalite.api.workers.attempt import Attempt, AttemptFailure, Outcome, call, call_async, failure_of
 from kafkalite.api.workers.consumer_work import POLL_SECONDS, ConsumerWork
-from kafkalite.api.workers.link import Link, Pipe
+from kafkalite.api.workers.link import Pipe, SupervisorLink
 from kafkalite.api.workers.messages import (
     ATTEMPT,
     BEGAN,
@@ -75,7 +75,7 @@ CRASH_EXIT_SECONDS: Final = 0.5
 
 def main(connection: Pipe, words: Any, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
-    link = Link(connection, words)
+    link = SupervisorLink(connection, words)
     signals.start_child(link.terminate)
     link.send(Imported())
     with closing(asyncio.Runner()) as runner:  # closing it waits for leftover tasks, and for `asyncio.to_thread`
@@ -114,14 +114,14 @@ def _limit_exit(seconds: float, status: int) -> None:
     timer.start()
 
 
-def _run(link: Link, job: bytes, runner: asyncio.Runner) -> None:
+def _run(link: SupervisorLink, job: bytes, runner: asyncio.Runner) -> None:
     begin, pickled = pickle.loads(job)  # noqa: S301  (its own parent pickled it)
     if begin is not None:
         begin()  # before the handler's module is imported, which may already log
     with _failing_the_pool(link, "a worker cannot load its handler"):
         given: Job = pickle.loads(pickled)  # noqa: S301  (as above)
     with closing(given.connect()) as backend:
-        worker = Worker(Handle(backend, read_only=False), given, link)
+        worker = WorkerProcess(Handle(backend, read_only=False), given, link)
         if given.handling.is_async:
             worker.run_in(runner.get_loop())
         else:
@@ -129,7 +129,7 @@ def _run(link: Link, job: bytes, runner: asyncio.Runner) -> None:
 
 
 @contextmanager
-def _failing_the_pool(link: Link, what: str) -> Iterator[None]:
+def _failing_the_pool(link: SupervisorLink, what: str) -> Iterator[None]:
     """Stop the pool if the user's code in this block raises, because a restart would only repeat the error."""
     try:
         yield
@@ -156,10 +156,10 @@ def _context_manager(lifespan: Callable[[], Any] | None) -> Any:
     return made
 
 
-class Worker:
+class WorkerProcess:
     """The process: a member of the group that calls the handler and reports to the supervisor."""
 
-    def __init__(self, handle: Handle, job: Job, link: Link) -> None:
+    def __init__(self, handle: Handle, job: Job, link: SupervisorLink) -> None:
         self._handle = handle
         self._job = job
         self._handling = job.handling
@@ -261,7 +261,7 @@ class Worker:
         async def handle() -> None:
             handling = self._handling
             outcome = await call_async(handling.timeout, handling.handler, attempt.record, *self._state)
-            if self._is_abandoning and isinstance(outcome, Failure):  # the worker canceled it
+            if self._is_abandoning and isinstance(outcome, AttemptFailure):  # the worker canceled it
                 return
             attempt.outcome = outcome
             self._link.words[attempt.seat + HOLDS] = 0  # now: the next task may kill the process
@@ -300,14 +300,14 @@ class Worker:
         """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
         is_idle = not self._running
         attempt = None
-        if self._free and (is_idle or not next(iter(self._running)).runs_alone):
+        if self._free and (is_idle or not next(iter(self._running)).is_isolated):
             attempt = self._work.take(len(self._free), may_wait=is_idle)
         else:
             self._work.maintain()
         if attempt is None:
             self._settle_ended(POLL_SECONDS)
             return not is_idle
-        if attempt.runs_alone:
+        if attempt.is_isolated:
             self._finish()
         words, seat = self._link.words, self._free.pop()
         words[seat + LOG], words[seat + OFFSET] = attempt.log_id, attempt.record.offset
@@ -341,7 +341,7 @@ class Worker:
         if outcome is Outcome.HANDLED:
             self._work.accept(attempt)
             link.words[HANDLED] += 1
-        elif isinstance(outcome, Failure):
+        elif isinstance(outcome, AttemptFailure):
             self._retry_or_discard(attempt, outcome)
         else:
             self._work.put_back(attempt)
@@ -350,7 +350,7 @@ class Worker:
                 "define the handler, and any decorator's wrapper, with `async def`, and await the call there"
             )
 
-    def _retry_or_discard(self, attempt: Attempt, failure: Failure) -> None:
+    def _retry_or_discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         seconds = self._handling.backoff.delay(attempt.number) if failure.delay is None else failure.delay
         if failure.is_final or attempt.number >= self._job.max_attempts:
             self._work.discard(attempt, failure)

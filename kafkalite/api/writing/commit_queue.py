@@ -63,7 +63,7 @@ class CommitQueue:
         self._error: KafkaliteError | None = None
         """Why the last attempt of that thread left batches in the queue."""
         self._encoder_of = encoder_of
-        self._awaits = str(settings["acks"]) != "0"
+        self._waits_for_acks = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
         self._batches: deque[PendingBatch] = deque()
         self._committing = ProcessLock("producer's commit")
@@ -204,7 +204,7 @@ class CommitQueue:
             if error is failure and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires:
                 kept = kept or error
             else:
-                known.append((batch, operation.offsets_of(0) if error is None and self._awaits else (), error))
+                known.append((batch, operation.offsets_of(0) if error is None and self._waits_for_acks else (), error))
                 batch.append = operation.appends[0] if error is None else batch.append  # with the broker's timestamp
         for batch, offsets, error in known:
             # Release the memory first: a caller who sees the outcome may send again immediately.
@@ -219,7 +219,7 @@ class CommitQueue:
     def _keep_failed(self, batch: PendingBatch) -> None:
         """Keep a failed batch for `close`, and periodically prune those that were already reported."""
         if len(self.failed) >= self._prune_threshold:
-            self.failed = [one for one in self.failed if not one.is_seen()]
+            self.failed = [one for one in self.failed if not one.is_reported()]
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))
         self.failed.append(batch)
 

@@ -175,7 +175,7 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_calls", "_deliver", "_indexes", "_seen", "append", "columns", "count", "due_ms", "error", "expires",
+        "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "due_ms", "error", "expires",
         "has_callbacks", "has_headers", "is_done", "is_scheduled", "is_sealed", "is_settled", "log_id", "offsets",
         "operation", "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
@@ -208,7 +208,7 @@ class PendingBatch:
         self.offsets: Sequence[int] = ()
         """The offset of each record, once they are committed and their offsets are known."""
         self.error: BaseException | None = None
-        self._seen: set[int] = set()
+        self._reported: set[int] = set()
         self._indexes: dict[int, int] | None = None
         self._calls: list[Callable[[], None]] | None = None
 
@@ -256,7 +256,7 @@ class PendingBatch:
 
     def error_of(self, token: object) -> BaseException | None:
         if self.error is not None:
-            self._seen.add(self.index_of(token))
+            self._reported.add(self.index_of(token))
         return self.error
 
     def outcome_of(self, token: object) -> RecordMetadata:
@@ -289,13 +289,13 @@ class PendingBatch:
         self.has_callbacks = True
         self.when_done(partial(self.queue.call_back, call))
 
-    def mark_seen(self) -> None:
+    def mark_reported(self) -> None:
         """Record that the user has seen the failure of all records."""
-        self._seen.update(range(self.count))
+        self._reported.update(range(self.count))
 
-    def is_seen(self) -> bool:
+    def is_reported(self) -> bool:
         """Whether the user has seen the failure of every record."""
-        return len(self._seen) >= self.count
+        return len(self._reported) >= self.count
 
     def failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
         """Return the failed records that have not been reported to the user, with offset -1."""
@@ -306,7 +306,7 @@ class PendingBatch:
         return [
             (Record(name, partition, NO_OFFSET, stamp, key, value, headers), error)
             for index, (stamp, key, value, headers) in enumerate(columns.rows())
-            if index not in self._seen
+            if index not in self._reported
         ]
 
 
@@ -343,7 +343,7 @@ class PendingGroup:
     def error_of(self, _token: None) -> BaseException | None:
         failed = [batch for batch in self._batches if batch.error is not None]
         for batch in failed:
-            batch.mark_seen()
+            batch.mark_reported()
         return failed[0].error if failed else None
 
     def outcome_of(self, _token: None) -> dict[int, range]:

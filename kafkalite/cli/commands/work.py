@@ -233,14 +233,14 @@ def load_handler(name: str, path: str) -> Callable[[Any], object]:
     return found  # type: ignore[no-any-return]  # `run` checks that it can be called
 
 
-def _summary(status: pool.Status, seconds: float) -> str:
+def _summary(status: pool.PoolStatus, seconds: float) -> str:
     text = f"{output.plural(status.handled, 'record')} handled in {output.span(seconds)}"
     text += f", {output.plural(status.letters, 'dead letter')}" if status.letters else ""
     return text + (f", {output.plural(status.restarts, 'worker')} restarted" if status.restarts else "")
 
 
 @contextmanager
-def _shown(opened: kafkalite.Store, group: str) -> Iterator[Callable[[pool.Status], object] | None]:
+def _shown(opened: kafkalite.Store, group: str) -> Iterator[Callable[[pool.PoolStatus], object] | None]:
     """On a terminal, show a table of the workers; the block's callable redraws it."""
     screen = log_screen()
     if not screen.is_terminal:
@@ -260,7 +260,7 @@ class _View:
         self._handled = 0
         self._at = monotonic()
 
-    def drawn(self, status: pool.Status) -> Group:
+    def drawn(self, status: pool.PoolStatus) -> Group:
         """Draw the current state of the pool."""
         table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
         for column in ("worker", "process", "state", "handled", "in flight"):
@@ -270,7 +270,7 @@ class _View:
             table.add_row(str(one.number), str(one.pid or "-"), one.state, output.count(one.handled), held)
         return Group(table, Text(self._line(status), style="bold"))
 
-    def _line(self, status: pool.Status) -> str:
+    def _line(self, status: pool.PoolStatus) -> str:
         now, handled = monotonic(), status.handled
         rate = (handled - self._handled) / max(now - self._at, 1e-9)
         self._at, self._handled = now, handled

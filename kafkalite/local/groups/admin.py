@@ -32,18 +32,18 @@ from kafkalite.local.groups.group_log import (
     KINDS,
     Committed,
     TopicLookup,
+    belongs_to,
     existing_topic,
     groups,
-    is_of,
-    living_group,
+    load_live_group,
     offset_records,
     offsets_of,
 )
-from kafkalite.local.groups.heartbeat import members_of_store
-from kafkalite.local.groups.state_machine import Group
+from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
-from kafkalite.local.share_groups.membership import group_epoch, is_share_group, living
+from kafkalite.local.share_groups.membership import group_epoch, is_share_group, live_members
 from kafkalite.log import log
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import group_config, internal_logs
@@ -96,14 +96,14 @@ def outline(engine: Engine, group_id: str) -> GroupInfo | None:
 
     def describe(snapshot: Snapshot) -> GroupInfo | None:
         if is_share_group(snapshot, group_id):
-            state = "Stable" if living(snapshot, engine.member_files, group_id) else "Empty"
+            state = "Stable" if live_members(snapshot, engine.member_files, group_id) else "Empty"
             return GroupInfo(group_id, state, group_epoch(snapshot, group_id), "", (), (), "Share")
         if not _exists(snapshot, group_id):
             return None
         classic = classic_log.classic_group(snapshot, group_id)
         if classic is not None:
             return _classic(engine, classic)
-        return _embedded(*living_group(engine, snapshot, group_id))
+        return _embedded(*load_live_group(engine, snapshot, group_id))
 
     return engine.read(describe)
 
@@ -151,7 +151,7 @@ def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committe
         return {
             TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
             for one in _commits(snapshot, group_id)
-            if (topic := topics.named(one.topic)) is not None and is_of(one, topic)
+            if (topic := topics.named(one.topic)) is not None and belongs_to(one, topic)
         }
 
     return engine.read(offsets)
@@ -251,7 +251,7 @@ def delete_unsubscribed_offsets(
     subscribed: set[str] = set()
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
-        group, _ = living_group(engine, snapshot, group_id)
+        group, _ = load_live_group(engine, snapshot, group_id)
         subscribed.clear()
         subscribed.update(name for member in group.members.values() for name in member.topics)
         return _offset_deletion(snapshot, group_id, [one for one in topic_partitions if one.topic not in subscribed])
@@ -279,14 +279,14 @@ def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list
 def remove_dead(engine: Engine) -> None:
     """Remove the members of processes that died, and commit the offsets that they had confirmed."""
     if not engine.is_read_only:
-        members_of_store(engine).remove_dead_members()
+        heartbeat_service(engine).remove_dead_members()
 
 
 def try_remove_dead(engine: Engine) -> None:
     """Like `remove_dead`, but skip it if the write lock is busy. Descriptions omit dead members anyway."""
     if not engine.is_read_only:
         with contextlib.suppress(StoreBusyError):
-            members_of_store(engine).remove_dead_members(DESCRIBE_TIMEOUT)
+            heartbeat_service(engine).remove_dead_members(DESCRIBE_TIMEOUT)
 
 
 def _info(engine: Engine, group_id: str) -> GroupInfo:
@@ -298,7 +298,7 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
 
     def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None], int]:
         topics = TopicLookup(snapshot)
-        members = living(snapshot, engine.member_files, group_id)
+        members = live_members(snapshot, engine.member_files, group_id)
         found = {topics.named(name) for member in members for name in member.subscribed_topic_names}
         found |= {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
         return members, found, group_epoch(snapshot, group_id)
@@ -328,7 +328,7 @@ def _share_info(engine: Engine, group_id: str) -> GroupInfo:
 def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
 
     def describe(snapshot: Snapshot) -> tuple[GroupInfo, dict[tuple[str, int], OffsetCommit], list[TopicState]]:
-        group, topics = living_group(engine, snapshot, group_id)
+        group, topics = load_live_group(engine, snapshot, group_id)
         offsets = {(one.topic, one.partition): one for one in _commits(snapshot, group_id)}
         classic = classic_log.classic_group(snapshot, group_id)
         info = _embedded(group, topics) if classic is None else _classic(engine, classic)
@@ -344,7 +344,7 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
         bounds = log_reader.bounds(engine, state, range(state.partition_count))
         for number, (start, end) in bounds.items():
             found = offsets.get((state.name, number))
-            at = found.offset if found is not None and found.offset >= 0 and is_of(found, state) else None
+            at = found.offset if found is not None and found.offset >= 0 and belongs_to(found, state) else None
             lag = None if at is None else log_reader.lag(engine, state, number, at, end)
             owner = owners.get(TopicPartition(state.name, number))
             metadata = "" if found is None or at is None else found.metadata
@@ -352,7 +352,7 @@ def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
     return info._replace(partitions=tuple(partitions))
 
 
-def _embedded(group: Group, topics: TopicLookup) -> GroupInfo:
+def _embedded(group: GroupStateMachine, topics: TopicLookup) -> GroupInfo:
     """Describe a consumer group, without its partitions."""
     members = tuple(_member(group, topics, member_id) for member_id in sorted(group.members))
     return GroupInfo(group.group_id, str(group.state).capitalize(), group.epoch, group.assignor(""), members, ())
@@ -373,7 +373,7 @@ def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
     return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
 
 
-def _member(group: Group, topics: TopicLookup, member_id: str) -> GroupMember:
+def _member(group: GroupStateMachine, topics: TopicLookup, member_id: str) -> GroupMember:
     one = group.members[member_id]
     return GroupMember(
         member_id, one.client_id, one.client_host, one.instance_id, one.epoch, _names(topics, one.owned),
@@ -402,8 +402,8 @@ def _exists(snapshot: Snapshot, group_id: str) -> bool:
 
 def consumer_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
     """Return the member ids of a consumer group or share group."""
-    group, _ = living_group(engine, snapshot, group_id)
-    return [*group.members, *(one.member_id for one in living(snapshot, engine.member_files, group_id))]
+    group, _ = load_live_group(engine, snapshot, group_id)
+    return [*group.members, *(one.member_id for one in live_members(snapshot, engine.member_files, group_id))]
 
 
 def _all_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:

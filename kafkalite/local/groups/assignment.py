@@ -65,7 +65,7 @@ class OwnedPartitions:
                 self.go_to(log_id, offset)
             self._turns[:0] = [topic.log_ids[number] for topic, number in reversed(owners)]
             for log_id, offset in starts.items():
-                member.moved(log_id, offset)
+                member.record_seek(log_id, offset)
             if starts:
                 member.commit_starts(starts, offsets)
         except KafkaliteError:
@@ -77,7 +77,7 @@ class OwnedPartitions:
         """Reset a partition according to `auto_offset_reset`, and commit the new offset immediately."""
         offset = self._reset_offset(log_id, *self.bounds(log_id))
         self.go_to(log_id, offset)
-        member.moved(log_id, offset)
+        member.record_seek(log_id, offset)
         member.commit({log_id: offset})
 
     def drop(self, logs: Collection[int]) -> None:

@@ -1,10 +1,10 @@
 """Assignors: they compute which member gets which partition from the members' subscriptions.
 
-An assignor is a pure function, `(wants, topics) -> assignment`:
+An assignor is a pure function, `(subscriptions, topics) -> assignment`:
 
-    wants        member id -> `Wants`: its subscribed topics, its partitions in the current target, its instance id
-    topics       topic name -> its partitions' log ids, in order of partition number; a missing topic has none
-    assignment   member id -> its partitions; every member of `wants` has an entry
+    subscriptions  member id -> `MemberSubscription`: its topics, its current target, its instance id
+    topics         topic name -> its partitions' log ids, in order of partition number; a missing topic has none
+    assignment     member id -> its partitions; every member of `subscriptions` has an entry
 
 Members are ordered as in Kafka: first those with an instance id, by that id, then the others by member id. So static
 members get the same partitions after a restart. All assignors are deterministic: every process computes the same
@@ -40,7 +40,7 @@ Partitions = frozenset[int]
 
 
 @dataclass(frozen=True, slots=True)
-class Wants:
+class MemberSubscription:
     """An assignor's input for one member: its topic names, the log ids that it owns, and its `group_instance_id`."""
 
     topics: tuple[str, ...] | frozenset[str]
@@ -50,13 +50,13 @@ class Wants:
 
 Topics = Mapping[str, Sequence[int]]
 Assignments = dict[str, Partitions]
-Assignor = Callable[[Mapping[str, Wants], Topics], Assignments]
+Assignor = Callable[[Mapping[str, MemberSubscription], Topics], Assignments]
 
 
-def range_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
+def range_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Assign like Kafka's RangeAssignor, without racks."""
-    assigned: dict[str, list[int]] = {member_id: [] for member_id in wants}
-    for topic, members in _subscribers(wants, topics).items():
+    assigned: dict[str, list[int]] = {member_id: [] for member_id in subscriptions}
+    for topic, members in _subscribers(subscriptions, topics).items():
         share, extra = divmod(len(topics[topic]), len(members))
         start = 0
         for number, member_id in enumerate(members):
@@ -66,11 +66,11 @@ def range_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
     return _frozen(assigned)
 
 
-def round_robin_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
+def round_robin_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Assign like Kafka's RoundRobinAssignor. Members that do not subscribe to a topic are skipped."""
-    assigned: dict[str, list[int]] = {member_id: [] for member_id in wants}
-    subscribers = {topic: frozenset(members) for topic, members in _subscribers(wants, topics).items()}
-    members = _in_order(wants)
+    assigned: dict[str, list[int]] = {member_id: [] for member_id in subscriptions}
+    subscribers = {topic: frozenset(members) for topic, members in _subscribers(subscriptions, topics).items()}
+    members = _in_order(subscriptions)
     turn = 0
     for topic in sorted(subscribers):
         for partition in topics[topic]:
@@ -81,10 +81,10 @@ def round_robin_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignme
     return _frozen(assigned)
 
 
-def sticky_assignor(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
+def sticky_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Assign like Kafka's StickyAssignor: balanced, with as few moves as possible."""
-    balance = _Balance(_in_order(wants), wants)
-    for subscribers, partitions in _pools(wants, topics).items():
+    balance = _Balance(_in_order(subscriptions), subscriptions)
+    for subscribers, partitions in _pools(subscriptions, topics).items():
         balance.keep(subscribers, partitions)
     balance.assign_unassigned()
     balance.rebalance()
@@ -100,7 +100,7 @@ ASSIGNORS: Final[Mapping[str, Assignor]] = {
 """The assignors by their Kafka names, as `partition_assignment_strategy` accepts them."""
 
 
-def named(strategy: "str | Assignor") -> tuple[str, Assignor]:
+def resolve_assignor(strategy: "str | Assignor") -> tuple[str, Assignor]:
     """Return an assignor with the name under which members vote for it. A function's name is `module.qualname`.
 
     Raises `ConfigError` for an unknown name.
@@ -113,36 +113,39 @@ def named(strategy: "str | Assignor") -> tuple[str, Assignor]:
     return strategy, ASSIGNORS[strategy]
 
 
-def assign(strategy: "str | Assignor", wants: Mapping[str, Wants], topics: Topics) -> Assignments:
+def assign(strategy: "str | Assignor", subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Run `strategy`, and verify that it assigns each subscribed partition to exactly one subscriber.
 
     Raises `ConfigError` for an unknown name or an invalid assignment. Without this check, a partition that no member
     reads could go unnoticed for weeks.
     """
-    name, assignor = named(strategy)
-    result = assignor(wants, topics)
+    name, assignor = resolve_assignor(strategy)
+    result = assignor(subscriptions, topics)
     if not isinstance(result, Mapping):
         raise ConfigError(f"assignor {name} returned {type(result).__name__}: return a dict, member id to log ids")
-    assignment = {member_id: frozenset(result.get(member_id, ())) for member_id in wants}
-    problem = next(iter(_problems(result, assignment, wants, topics)), None)
+    assignment = {member_id: frozenset(result.get(member_id, ())) for member_id in subscriptions}
+    problem = next(iter(_problems(result, assignment, subscriptions, topics)), None)
     if problem is not None:
         raise ConfigError(f"assignor {name} {problem}")
     return assignment
 
 
 def _problems(
-    result: Mapping[str, Iterable[int]], assignment: Assignments, wants: Mapping[str, Wants], topics: Topics
+    result: Mapping[str, Iterable[int]],
+    assignment: Assignments,
+    subscriptions: Mapping[str, MemberSubscription],
+    topics: Topics,
 ) -> Iterable[str]:
     """Yield a message for each problem of an assignment."""
-    for member_id in result.keys() - wants.keys():
-        yield f"gave partitions to {member_id}, which is not a member: assign them to one of {', '.join(wants)}"
+    for member_id in result.keys() - subscriptions.keys():
+        yield f"gave partitions to {member_id}, which is not a member: assign them to one of {', '.join(subscriptions)}"
     owners: dict[int, str] = {}
     for member_id, partitions in assignment.items():
         for partition in partitions:
             if partition in owners:
                 yield f"gave log {partition} to {owners[partition]} and to {member_id}: assign it to one of them"
             owners[partition] = member_id
-    for topic, members in _subscribers(wants, topics).items():
+    for topic, members in _subscribers(subscriptions, topics).items():
         for number, partition in enumerate(topics[topic]):
             owner = owners.pop(partition, None)
             if owner is None:
@@ -165,7 +168,7 @@ class _Balance:
     """An assignment in progress. `held` lists a member's partitions by pool, with previously owned ones first."""
 
     members: list[str]
-    wants: Mapping[str, Wants]
+    subscriptions: Mapping[str, MemberSubscription]
     load: dict[str, int] = field(default_factory=dict)
     rank: dict[str, int] = field(default_factory=dict)
     held: dict[str, dict[Pool, list[int]]] = field(default_factory=dict)
@@ -187,7 +190,7 @@ class _Balance:
         self.pools.append(subscribers)
         left = {log_id: number for number, log_id in partitions}
         for member_id in subscribers:
-            kept = self.wants[member_id].owned & left.keys()
+            kept = self.subscriptions[member_id].owned & left.keys()
             for log_id in sorted((one for one in left if one in kept), key=left.__getitem__) if kept else ():
                 self.held[member_id][pool].append(log_id)
                 self.load[member_id] += 1
@@ -213,16 +216,16 @@ class _Balance:
         left = set(self.members)
         while left:
             fullest = max(left, key=lambda member_id: (self.load[member_id], -self.rank[member_id]))
-            if not self._relieve(fullest):
+            if not self._move_from(fullest):
                 left.remove(fullest)
 
     def assignment(self) -> Assignments:
         return {
             member_id: frozenset(one for partitions in self.held[member_id].values() for one in partitions)
-            for member_id in self.wants
+            for member_id in self.subscriptions
         }
 
-    def _relieve(self, fullest: str) -> bool:
+    def _move_from(self, fullest: str) -> bool:
         """Move a partition away from `fullest`; return False if that is impossible."""
         predecessors = self._reachable(fullest)
         emptier = [one for one in predecessors if self.load[one] <= self.load[fullest] - 2]
@@ -231,12 +234,12 @@ class _Balance:
         paths = {one: _path(one, fullest, predecessors) for one in emptier}
         chosen = min(emptier, key=lambda one: (len(paths[one]), self.load[one], self.rank[one]))
         path = paths[chosen]
-        for _ in range(self._bulk(fullest, chosen, predecessors) if len(path) == 1 else 1):
+        for _ in range(self._move_count(fullest, chosen, predecessors) if len(path) == 1 else 1):
             for source, pool, target in path:
                 self._move(source, pool, target)
         return True
 
-    def _bulk(self, source: str, target: str, predecessors: Iterable[str]) -> int:
+    def _move_count(self, source: str, target: str, predecessors: Iterable[str]) -> int:
         """Return how many partitions to move together. Neither member crosses the mean, so none moves twice."""
         share = [self.load[source], *(self.load[one] for one in predecessors)]
         mean, rest = divmod(sum(share), len(share))
@@ -270,7 +273,7 @@ class _Balance:
     def _put(self, member_id: str, pool: Pool, partition: int) -> None:
         """Insert a partition. Previously owned ones come first, because partitions are moved from the end."""
         held = self.held[member_id][pool]
-        held.insert(0 if partition in self.wants[member_id].owned else len(held), partition)
+        held.insert(0 if partition in self.subscriptions[member_id].owned else len(held), partition)
         self.load[member_id] += 1
 
 
@@ -284,10 +287,12 @@ def _path(end: str, start: str, predecessors: Mapping[str, tuple[str, Pool]]) ->
     return moves[::-1]
 
 
-def _pools(wants: Mapping[str, Wants], topics: Topics) -> dict[tuple[str, ...], list[tuple[int, int]]]:
+def _pools(
+    subscriptions: Mapping[str, MemberSubscription], topics: Topics
+) -> dict[tuple[str, ...], list[tuple[int, int]]]:
     """Return the partitions as (number, log id), grouped by the subscribers of their topics."""
     pools: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
-    for topic, members in sorted(_subscribers(wants, topics).items()):
+    for topic, members in sorted(_subscribers(subscriptions, topics).items()):
         pools[tuple(members)] += enumerate(topics[topic])
     return pools
 
@@ -295,16 +300,19 @@ def _pools(wants: Mapping[str, Wants], topics: Topics) -> dict[tuple[str, ...], 
 # Shared helpers
 
 
-def _in_order(wants: Mapping[str, Wants]) -> list[str]:
+def _in_order(subscriptions: Mapping[str, MemberSubscription]) -> list[str]:
     """Return the members in Kafka's order."""
-    return sorted(wants, key=lambda one: (wants[one].instance_id is None, wants[one].instance_id or "", one))
+    return sorted(
+        subscriptions,
+        key=lambda one: (subscriptions[one].instance_id is None, subscriptions[one].instance_id or "", one),
+    )
 
 
-def _subscribers(wants: Mapping[str, Wants], topics: Topics) -> dict[str, list[str]]:
+def _subscribers(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> dict[str, list[str]]:
     """Return the sorted subscribers of each topic that has both subscribers and partitions."""
     subscribers: dict[str, list[str]] = defaultdict(list)
-    for member_id in _in_order(wants):
-        for topic in dict.fromkeys(wants[member_id].topics):
+    for member_id in _in_order(subscriptions):
+        for topic in dict.fromkeys(subscriptions[member_id].topics):
             if topics.get(topic):
                 subscribers[topic].append(member_id)
     return subscribers

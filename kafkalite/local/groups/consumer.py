@@ -6,11 +6,11 @@ of a partition is its log id.
 The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
 delivered, that is the offset of the in-flight record. These positions are committed
 
-- by the background thread, every `auto_commit_interval_ms` and when the member starts to wait for records,
+- by the heartbeat thread, every `auto_commit_interval_ms` and when the member starts to wait for records,
 - by the member, at the end of a loop and when it leaves,
 - by the process that takes a partition from the member, or removes the member after it was killed, in the same step.
 
-When the group changes, the background thread interrupts the delivery. The member applies the change in the next `sync`.
+When the group changes, the heartbeat thread interrupts the delivery. The member applies the change in the next `sync`.
 
 A member writes these positions without a lock, and its partitions may move away and back while it processes one record.
 Three rules keep the commits correct:
@@ -31,9 +31,9 @@ from kafkalite.backend import Fetched, MemberConfig
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
 from kafkalite.local.groups.assignment import OwnedPartitions
-from kafkalite.local.groups.heartbeat import members_of_store
+from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.step import fence
+from kafkalite.local.groups.step import memory_barrier
 from kafkalite.local.read import log_reader
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
@@ -59,7 +59,7 @@ class LocalMember:
     def _join(self) -> None:
         subscription = self._config.subscription
         is_passive = self._auto_commits and not self._listener.has_callbacks
-        members_of_store(self._engine).remove_dead_members()
+        heartbeat_service(self._engine).remove_dead_members()
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:
             membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)
@@ -67,12 +67,12 @@ class LocalMember:
             membership.end()
             raise
         membership.set_interrupt(self._listener.interrupt)
-        members_of_store(self._engine).add(membership)
+        heartbeat_service(self._engine).add(membership)
         self.membership = membership
         self._is_synced = False
 
     def leave(self, *, is_final: bool) -> None:
-        members_of_store(self._engine).remove(self.membership)
+        heartbeat_service(self._engine).remove(self.membership)
         self.membership.leave(is_final=is_final)
 
     @property
@@ -96,8 +96,8 @@ class LocalMember:
         return self._assignment.paused
 
     @property
-    def sought(self) -> Mapping[int, int]:
-        return self.membership.sought
+    def seek_offsets(self) -> Mapping[int, int]:
+        return self.membership.seek_offsets
 
     # Rebalancing
 
@@ -133,7 +133,7 @@ class LocalMember:
             if kept := [log_id for log_id, epoch in epochs.items() if epoch != membership.epoch]:
                 self._assignment.catch_up(membership, kept)
             membership.file.keep(self._assignment.positions)
-        membership.applied()
+        membership.mark_applied()
         self._is_synced = True
 
     def _release(self, membership: Membership, revoked: frozenset[int]) -> None:
@@ -157,7 +157,7 @@ class LocalMember:
             "record takes longer than max_poll_interval_ms=%d, raise that setting",
             self.group_id, self._config.settings["max_poll_interval_ms"],
         )  # fmt: skip
-        members_of_store(self._engine).remove(self.membership)
+        heartbeat_service(self._engine).remove(self.membership)
         self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
         self.membership.end()
         self._listener.on_lost(lost)
@@ -225,7 +225,7 @@ class LocalMember:
             membership.file.move(partition, assignment.positions[partition])  # past control batches
             return None
         membership.file.begin(partition, columns.offsets[0])
-        fence()
+        memory_barrier()
         if membership.has_changed() or self._listener.is_stopping():
             membership.file.end()
             assignment.go_to(partition, assignment.positions[partition])
@@ -249,7 +249,7 @@ class LocalMember:
 
     def seek(self, partition: int, offset: int) -> None:
         self._assignment.go_to(partition, offset)
-        self.membership.moved(partition, offset)
+        self.membership.record_seek(partition, offset)
         if self._auto_commits:  # immediately: `catch_up` would take the group's offset if that is ahead
             with contextlib.suppress(FencedMemberError):  # it was reassigned: the next `sync` notices
                 self.membership.commit({partition: offset})
@@ -282,7 +282,7 @@ class LocalMember:
     def rewind(self, timeout: float) -> None:
         self.membership.file.end()
         for log_id in list(self.positions):
-            offset = self.sought.get(log_id)
+            offset = self.seek_offsets.get(log_id)
             if offset is None:
                 offset = self.committed(log_id)
             if offset is not None:

@@ -17,7 +17,7 @@ LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2
 
 
-class State(StrEnum):
+class MemberState(StrEnum):
     """A member's state, as stored in its record."""
 
     STABLE = "stable"
@@ -25,7 +25,7 @@ class State(StrEnum):
     UNRELEASED_PARTITIONS = "unreleased partitions"
 
 
-class Phase(StrEnum):
+class MemberPhase(StrEnum):
     """A member's phase: its state, or why it has none. These are the states of the table."""
 
     ABSENT = "absent"
@@ -35,7 +35,7 @@ class Phase(StrEnum):
     AWAY = "away"
 
 
-_PHASES: Final = {state: Phase(state) for state in State}
+_PHASES: Final = {state: MemberPhase(state) for state in MemberState}
 
 
 class GroupState(StrEnum):
@@ -163,7 +163,7 @@ class Assigned:
 
 
 @dataclass(frozen=True, slots=True)
-class Removed:
+class MemberRemoved:
     """A member was removed, for the reason `why`; `owned` has its partitions."""
 
     member_id: str
@@ -173,22 +173,28 @@ class Removed:
 
 @dataclass(frozen=True, slots=True)
 class NeedsTarget:
-    """The group has no target for its epoch: compute one from `Group.wants`, and `Install` it."""
+    """The group has no target for its epoch: compute one from `Group.subscriptions`, and `Install` it."""
 
     epoch: int
 
 
-Output = Assigned | Removed | NeedsTarget
+Output = Assigned | MemberRemoved | NeedsTarget
 
 
 # The table
 
-_LIVE: Final = (Phase.STABLE, Phase.UNREVOKED, Phase.UNRELEASED)
-_S, _V, _L, _W, _X = Phase.STABLE, Phase.UNREVOKED, Phase.UNRELEASED, Phase.AWAY, Phase.ABSENT
+_LIVE: Final = (MemberPhase.STABLE, MemberPhase.UNREVOKED, MemberPhase.UNRELEASED)
+_S, _V, _L, _W, _X = (
+    MemberPhase.STABLE,
+    MemberPhase.UNREVOKED,
+    MemberPhase.UNRELEASED,
+    MemberPhase.AWAY,
+    MemberPhase.ABSENT,
+)
 
-Row = tuple[Phase, type[Event] | None]
+Row = tuple[MemberPhase, type[Event] | None]
 
-_FOLLOWING: Final[dict[Row, tuple[Phase, ...]]] = {
+_FOLLOWING: Final[dict[Row, tuple[MemberPhase, ...]]] = {
     # Events about the member itself.
     (_X, Join): (_S, _L),
     (_S, Join): (_S,),
@@ -222,32 +228,34 @@ _FOLLOWING: Final[dict[Row, tuple[Phase, ...]]] = {
     (_W, None): (_W, _X),
 }
 
-TRANSITIONS: Final[Mapping[Row, frozenset[Phase]]] = {row: frozenset(phases) for row, phases in _FOLLOWING.items()}
+TRANSITIONS: Final[Mapping[Row, frozenset[MemberPhase]]] = {
+    row: frozenset(phases) for row, phases in _FOLLOWING.items()
+}
 """The transition table: maps (phase, event) to the possible next phases. None is any event about another member.
 
 An event without a row is refused: one from a non-member, or a heartbeat from a member that is away.
 """
 
 
-def picture() -> str:
-    """Return the table as a Mermaid state diagram for the documentation, without events that change nothing."""
-    labels: dict[tuple[Phase, Phase], list[str]] = {}
+def state_diagram() -> str:
+    """Return the table as a Mermaid state diagram, without events that change nothing."""
+    labels: dict[tuple[MemberPhase, MemberPhase], list[str]] = {}
     for (phase, event), following in TRANSITIONS.items():
         for after in sorted(following - {phase}):
             labels.setdefault((phase, after), []).append(event.__name__ if event else "another's event")
     lines = [
         f"    {_node(before)} --> {_node(after)}: {', '.join(events)}" for (before, after), events in labels.items()
     ]
-    names = [f'    state "{phase}" as {phase.name}' for phase in Phase if phase is not Phase.ABSENT]
+    names = [f'    state "{phase}" as {phase.name}' for phase in MemberPhase if phase is not MemberPhase.ABSENT]
     return "\n".join(["stateDiagram-v2", *names, *lines])
 
 
-def _node(phase: Phase) -> str:
-    return "[*]" if phase is Phase.ABSENT else phase.name
+def _node(phase: MemberPhase) -> str:
+    return "[*]" if phase is MemberPhase.ABSENT else phase.name
 
 
 @dataclass(slots=True)
-class Member:
+class ConsumerGroupMember:
     """A member of the group. It owns `assigned` and `revoking`; `epoch` is -2 while a static member is away."""
 
     member_id: str
@@ -263,7 +271,7 @@ class Member:
     epoch: int = 0
     previous_epoch: int = 0
     """The last epoch that the member itself has sent: it may be behind."""
-    state: State = State.STABLE
+    state: MemberState = MemberState.STABLE
     assigned: Partitions = NONE
     revoking: Partitions = NONE
     deadline_ms: int | None = None
@@ -277,7 +285,7 @@ class Member:
         return self.assigned | self.revoking
 
     @property
-    def wanted(self) -> frozenset[str]:
+    def subscribed_topics(self) -> frozenset[str]:
         """The names of its subscribed topics."""
         return frozenset(self.topics)
 
@@ -292,9 +300,9 @@ class Member:
         return self.client_host != LOCAL_HOST
 
     @property
-    def phase(self) -> Phase:
+    def phase(self) -> MemberPhase:
         """Its phase in the table."""
-        return Phase.AWAY if self.is_away else _PHASES[self.state]
+        return MemberPhase.AWAY if self.is_away else _PHASES[self.state]
 
     @property
     def allowed_ms(self) -> int | None:

@@ -38,7 +38,7 @@ from kafkalite.formats.codec.internal_records import (
     group_prefix,
 )
 from kafkalite.formats.codec.record import InternalRecord
-from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions, State
+from kafkalite.local.groups.state_machine import NONE, ConsumerGroupMember, GroupStateMachine, MemberState, Partitions
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
@@ -59,7 +59,7 @@ KINDS = (
 )
 DEFAULT_SESSION_MS: Final[int] = config.defaults("group")["session_timeout_ms"]
 """For a static member that is away, and whose file was deleted when the store was last closed."""
-STATES = (State.STABLE, State.UNREVOKED_PARTITIONS, State.UNRELEASED_PARTITIONS)
+STATES = (MemberState.STABLE, MemberState.UNREVOKED_PARTITIONS, MemberState.UNRELEASED_PARTITIONS)
 """The states by Kafka's number."""
 
 Owner = tuple[TopicState, int]
@@ -140,14 +140,14 @@ class TopicLookup:
 
 
 @dataclass(slots=True)
-class Loaded:
+class LoadedGroup:
     """A group loaded from the index, with the records that it was loaded from."""
 
-    group: Group
+    group: GroupStateMachine
     topics: TopicLookup
     snapshot: Snapshot
     raw: dict[bytes, bytes] = field(default_factory=dict)
-    met: dict[bytes, TopicMetadata] = field(default_factory=dict)
+    initial_topics: dict[bytes, TopicMetadata] = field(default_factory=dict)
     """The partition count of each topic, by id, when the group first subscribed to it."""
 
     def changes(self) -> list[KeyedRecord]:
@@ -163,7 +163,9 @@ class Loaded:
                 )
             )
             self._record_new_topics()
-            records.append(ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.met.values())))
+            records.append(
+                ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.initial_topics.values()))
+            )
         for member_id in sorted(group.changed - {""}):
             member = group.members.get(member_id)
             if member is not None:
@@ -181,14 +183,14 @@ class Loaded:
         """Record the subscribed topics that are new to the group, and forget deleted ones."""
         names = sorted({name for member in self.group.members.values() for name in member.topics})
         for topic in filter(None, map(self.topics.named, names)):
-            self.met.setdefault(
+            self.initial_topics.setdefault(
                 topic.topic_id,
                 TopicMetadata(topic_id=topic.topic_id, topic=topic.name, partition_count=topic.partition_count),
             )
-        for topic_id in [topic_id for topic_id in self.met if self.topics.identified(topic_id) is None]:
-            del self.met[topic_id]
+        for topic_id in [topic_id for topic_id in self.initial_topics if self.topics.identified(topic_id) is None]:
+            del self.initial_topics[topic_id]
 
-    def _records_of(self, member: Member) -> list[InternalRecord]:
+    def _records_of(self, member: ConsumerGroupMember) -> list[InternalRecord]:
         group_id, topics = self.group.group_id, self.topics
         return [
             ConsumerGroupMemberMetadata(
@@ -221,12 +223,12 @@ class Loaded:
         ]
 
 
-def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
+def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> LoadedGroup:
     """Load a group as of a snapshot. An unknown group is empty, at epoch 0."""
     topics, raw = TopicLookup(snapshot), {}
     epoch = target_epoch = 0
-    members: dict[str, Member] = {}
-    met: dict[bytes, TopicMetadata] = {}
+    members: dict[str, ConsumerGroupMember] = {}
+    initial_topics: dict[bytes, TopicMetadata] = {}
     target: dict[str, Partitions] = {}
     for kind in KINDS:
         for key, value in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id)):
@@ -235,7 +237,7 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
                 case ConsumerGroupMetadata():
                     epoch = record.epoch
                 case ConsumerGroupPartitionMetadata():
-                    met = {topic.topic_id: topic for topic in record.topics}
+                    initial_topics = {topic.topic_id: topic for topic in record.topics}
                     topics.likely_names = {topic.topic_id: topic.topic for topic in record.topics}
                 case ConsumerGroupTargetAssignmentMetadata():
                     target_epoch = record.assignment_epoch
@@ -248,23 +250,25 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> Loaded:
     for member in members.values():
         if member.instance_id is not None or member.revoking:
             _read_times(member, files)
-    group = Group.load(group_id, epoch, target_epoch, members.values(), target, clock.boot_ms())
-    return Loaded(group, topics, snapshot, raw, met)
+    group = GroupStateMachine.load(group_id, epoch, target_epoch, members.values(), target, clock.boot_ms())
+    return LoadedGroup(group, topics, snapshot, raw, initial_topics)
 
 
-def _set_partitions(member: Member, record: ConsumerGroupCurrentMemberAssignment, topics: TopicLookup) -> None:
+def _set_partitions(
+    member: ConsumerGroupMember, record: ConsumerGroupCurrentMemberAssignment, topics: TopicLookup
+) -> None:
     """Set a member's partitions from its record, without those that were deleted since."""
     member.epoch, member.previous_epoch = record.member_epoch, record.previous_member_epoch
     member.assigned = topics.logs(record.assigned_partitions)
     member.revoking = topics.logs(record.partitions_pending_revocation)
-    member.state = STATES[record.state] if record.state < len(STATES) else State.STABLE
-    if member.state is State.UNREVOKED_PARTITIONS and not member.revoking:
-        member.state = State.STABLE
+    member.state = STATES[record.state] if record.state < len(STATES) else MemberState.STABLE
+    if member.state is MemberState.UNREVOKED_PARTITIONS and not member.revoking:
+        member.state = MemberState.STABLE
 
 
-def _member(record: ConsumerGroupMemberMetadata) -> Member:
+def _member(record: ConsumerGroupMemberMetadata) -> ConsumerGroupMember:
     regex, assignor = record.subscribed_topic_regex, record.server_assignor
-    return Member(
+    return ConsumerGroupMember(
         record.member_id,
         tuple(record.subscribed_topic_names),
         (regex,) if regex else (),
@@ -279,7 +283,7 @@ def _member(record: ConsumerGroupMemberMetadata) -> Member:
     )
 
 
-def _read_times(member: Member, files: MemberFiles) -> None:
+def _read_times(member: ConsumerGroupMember, files: MemberFiles) -> None:
     """Read a member's session timeout and deadline from its file."""
     file = files.find(member.member_id)
     if file is not None:
@@ -288,7 +292,7 @@ def _read_times(member: Member, files: MemberFiles) -> None:
             member.deadline_ms = file.words[DEADLINE] or None
 
 
-def keep_deadlines(group: Group, files: MemberFiles) -> None:
+def store_deadlines(group: GroupStateMachine, files: MemberFiles) -> None:
     """Write the members' deadlines into their files, under WRITE."""
     for member in group.members.values():
         if member.deadline_ms is not None:
@@ -356,7 +360,7 @@ def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicSta
     return offset if offset is not None and offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id) else None
 
 
-def is_of(found: OffsetCommit, topic: TopicState) -> bool:
+def belongs_to(found: OffsetCommit, topic: TopicState) -> bool:
     """Return whether an offset belongs to this incarnation of the topic. Old records have no topic id."""
     return found.topic_id in (NO_TOPIC_ID, topic.topic_id)
 
@@ -390,7 +394,7 @@ def existing_topic(topics: TopicLookup, name: str) -> TopicState:
     return topic
 
 
-def living_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[Group, TopicLookup]:
+def load_live_group(engine: Engine, snapshot: Snapshot, group_id: str) -> tuple[GroupStateMachine, TopicLookup]:
     """Return a group without its dead members, which a read-only store cannot remove."""
     loaded = load(snapshot, group_id, engine.member_files)
     members = loaded.group.members

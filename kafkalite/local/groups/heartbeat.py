@@ -1,4 +1,4 @@
-"""Heartbeat: this process's group members in one store, and the thread that maintains them.
+"""HeartbeatService: this process's group members in one store, and the thread that maintains them.
 
 Each store has its own thread, so that members stay alive while the background thread is busy. Every 50 ms it
 
@@ -24,7 +24,7 @@ from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
 from kafkalite.local.groups.group_log import load, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
-from kafkalite.local.groups.step import Stepped, step
+from kafkalite.local.groups.step import StepResult, step
 from kafkalite.log import FailureGuard
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -45,15 +45,15 @@ Removal = Gone | Fence
 """The events for members that do not leave by themselves."""
 
 
-class Heartbeat:
+class HeartbeatService:
     """This process's group members in one store. There is one instance per engine."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self._lock = threading.Lock()
         self._members: list[Membership] = []
-        self._is_due = False
-        self._last = 0
+        self._is_scheduled = False
+        self._last_round_ms = 0
         self._guard = FailureGuard("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
         lifecycle.reset_in_child(self._reset_in_child)
@@ -67,16 +67,16 @@ class Heartbeat:
             member.interrupt()
         self._lock = threading.Lock()
         self._members = []
-        self._is_due = False
+        self._is_scheduled = False
         self._thread = BackgroundThread("kafkalite-heartbeat")
 
     def add(self, member: Membership) -> None:
         """Start maintaining a member."""
         with self._lock:
             self._members.append(member)
-            self._last = clock.boot_ms()
-            if not self._is_due:
-                self._is_due = True
+            self._last_round_ms = clock.boot_ms()
+            if not self._is_scheduled:
+                self._is_scheduled = True
                 self._thread.after(PROBE_SECONDS, self.round)
 
     def remove(self, member: Membership) -> None:
@@ -92,11 +92,11 @@ class Heartbeat:
         with self._lock:
             members = list(self._members)
             if not members or not self.engine.is_open:
-                self._is_due = False
+                self._is_scheduled = False
                 return
         try:
             now = clock.boot_ms()
-            is_late, self._last = now - self._last > LATE_MS, now
+            is_late, self._last_round_ms = now - self._last_round_ms > LATE_MS, now
             self.engine.member_files.beat()
             catalog = self.engine.positions().catalog
             failure: Exception | None = None
@@ -148,7 +148,7 @@ class Heartbeat:
                 other.needs_refresh = True
             raise
         for other in peers:
-            other.record_deadline(member.deadline_ms, member.deadline_seen)
+            other.record_deadline(member.deadline_ms, member.deadline_version)
 
     def _check_poll_interval(self, member: Membership, now: int, *, is_late: bool) -> None:
         """Fence a member that has not polled for too long. Time spent waiting for records does not count."""
@@ -199,7 +199,7 @@ class Heartbeat:
     ) -> set[str]:
         """Remove the members whose files have these names from their groups. Return the names that were found."""
         groups: set[str] = set()
-        all_stepped: list[Stepped] = []
+        all_stepped: list[StepResult] = []
         files, page = self.engine.member_files, self.engine.wakeup.page
 
         def decide(snapshot: Snapshot) -> list[Append]:
@@ -228,11 +228,11 @@ class Heartbeat:
 
 
 _creation_lock = threading.Lock()
-_heartbeats: "weakref.WeakValueDictionary[Engine, Heartbeat]" = weakref.WeakValueDictionary()
+_heartbeats: "weakref.WeakValueDictionary[Engine, HeartbeatService]" = weakref.WeakValueDictionary()
 """A heartbeat that has members is kept alive by its next task."""
 
 
-def members_of_store(engine: Engine) -> Heartbeat:
-    """Return this process's `Heartbeat` for a store."""
+def heartbeat_service(engine: Engine) -> HeartbeatService:
+    """Return this process's `HeartbeatService` for a store."""
     with _creation_lock:
-        return _heartbeats.get(engine) or _heartbeats.setdefault(engine, Heartbeat(engine))
+        return _heartbeats.get(engine) or _heartbeats.setdefault(engine, HeartbeatService(engine))

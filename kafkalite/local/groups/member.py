@@ -5,7 +5,7 @@ the group from the index, applies the event, and appends the changed records to 
 It computes a target assignment outside of the transaction, and installs it only if the group has not changed since.
 
 A member that keeps its partitions needs no step. It reads its own record and continues, so it never waits for another
-process that holds WRITE (`_is_unchanged`). The background thread computes its targets and deadlines (`refresh`).
+process that holds WRITE (`_is_unchanged`). The heartbeat thread computes its targets and deadlines (`refresh`).
 
 A commit of offsets reads in its transaction what the member owns, and refuses partitions that now belong to another
 member. It does not wait for a flush: a lost commit only means that records are read again.
@@ -21,26 +21,26 @@ from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.codec.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.codec.internal_records import OffsetCommits, decode
-from kafkalite.local.groups.assignors import ASSIGNORS, assign, named
+from kafkalite.local.groups.assignors import ASSIGNORS, assign, resolve_assignor
 from kafkalite.local.groups.classic_log import refuse_other_type, served_members
-from kafkalite.local.groups.group_log import Loaded, Owner, TopicLookup, committed_offset, load
+from kafkalite.local.groups.group_log import LoadedGroup, Owner, TopicLookup, committed_offset, load
 from kafkalite.local.groups.state_machine import (
     NONE,
     Event,
     Fence,
     Gone,
-    Group,
     GroupError,
+    GroupStateMachine,
     Install,
     Join,
     Leave,
+    MemberState,
     Owns,
     Partitions,
-    State,
     Tick,
     TopicsChanged,
 )
-from kafkalite.local.groups.step import Stepped, resolved, step
+from kafkalite.local.groups.step import StepResult, resolve_topics, step
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
@@ -58,7 +58,7 @@ Offsets = Mapping[int, int]
 
 
 class Membership:
-    """One member of one group, from `join` to `leave`. For one thread and the background thread."""
+    """One member of one group, from `join` to `leave`. For one thread and the heartbeat thread."""
 
     def __init__(
         self,
@@ -81,15 +81,15 @@ class Membership:
         self.owned: dict[int, Owner] = {}
         """The partitions that this member may deliver, by log id."""
         self.deadline_ms: int | None = None
-        self.deadline_seen = 0
+        self.deadline_version = 0
         """The version of the newest snapshot from which a deadline was read."""
         self.is_waiting = False
         self.polled_ms = clock.boot_ms()
         """When the member last polled for records."""
         self.progress = (0, 0)
-        """`MemberFile.progress` at the background thread's last check."""
+        """`MemberFile.progress` at the heartbeat thread's last check."""
         self.commits_at_ms = 0
-        """When the background thread commits confirmed positions next."""
+        """When the heartbeat thread commits confirmed positions next."""
         self.is_held = False
         """Whether a transaction holds this member's offsets.
 
@@ -103,23 +103,23 @@ class Membership:
         self._engine = engine
         self._slot = epoch_slot(group_id)
         self._encoder = OffsetCommits(group_id)
-        self._seen = self._applied = -1
+        self._read_page_epoch = self._applied_page_epoch = -1
         """The group's epoch in the shared page when it was last read, and when it was last applied."""
         self._key = ConsumerGroupCurrentMemberAssignment.key_of(group_id=group_id, member_id=self.member_id)
         """The key of the record that lists the member's partitions."""
-        self._valid = b""
-        self._valid_logs: Partitions = NONE
-        """The partitions that it owns as long as that record is still `_valid`."""
-        self._valid_catalog = -1
+        self._cached_record = b""
+        self._cached_partitions: Partitions = NONE
+        """The partitions that it owns as long as that record is still `_cached_record`."""
+        self._cached_catalog = -1
         """The catalog version for which that holds: a topic may have been deleted since."""
         self.catalog = -1
         """The catalog version that the group's topics were last compared with."""
         self.announced_catalog = -1
-        """The newest catalog version that the background thread has announced to this member."""
+        """The newest catalog version that the heartbeat thread has announced to this member."""
         self._committed: dict[int, int] = {}
-        self.sought: dict[int, int] = {}
+        self.seek_offsets: dict[int, int] = {}
         """The targets of seeks since the last commit. An aborted transaction restarts there."""
-        self._met: Mapping[bytes, TopicMetadata] = {}
+        self._initial_topics: Mapping[bytes, TopicMetadata] = {}
         self._subscription: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
         self.file = engine.member_files.create(
             file_name(self.member_id), settings["session_timeout_ms"], is_passive=is_passive
@@ -142,7 +142,7 @@ class Membership:
         self._interrupt = weakref.WeakMethod(interrupt)
 
     def interrupt(self) -> None:
-        """Interrupt the current delivery. The background thread calls this when the group has changed."""
+        """Interrupt the current delivery. The heartbeat thread calls this when the group has changed."""
         interrupt = self._interrupt()
         if interrupt is not None:
             interrupt()
@@ -153,7 +153,7 @@ class Membership:
             return False
         has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0  # they need a target to compare with
         try:
-            return bool(self.page.epochs[self._slot] != self._seen) or has_new_topics
+            return bool(self.page.epochs[self._slot] != self._read_page_epoch) or has_new_topics
         except ValueError as error:  # the page was closed with the store
             raise ClosedError("the store was closed during the call: open it again") from error
 
@@ -163,34 +163,34 @@ class Membership:
         The patterns of a Kafka client are only recorded: its server resolves them (`server.groups.patterns`).
         """
         self._subscription = topics, patterns
-        joining = self._joining(resolved(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
-        group = self._step(lambda group: [*self._former(group), *self._expired(group), joining])
+        joining = self._join_event(resolve_topics(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
+        group = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), joining])
         if self.owned:  # it changes its subscription, and `sync` would find its partitions unchanged
             self._ensure_target(group)
 
-    def _former(self, group: Group) -> list[Event]:
+    def _replacement_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that let this member replace a static member whose process has exited."""
         instance_id = self.settings["group_instance_id"]
         former = [one for one in group.members.values() if instance_id is not None and one.instance_id == instance_id]
         files = self._engine.member_files
         return [Gone(one.member_id) for one in former if not one.is_away and not files.is_alive(one.member_id)]
 
-    def _expired(self, group: Group) -> list[Event]:
+    def _expiry_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that fence other static members that did not return in time.
 
-        The background thread removes them too, but a short job may exit before its first round.
+        The heartbeat thread removes them too, but a short job may exit before its first round.
         """
         now, instance_id = clock.boot_ms(), self.settings["group_instance_id"]
         away = [one for one in group.members.values() if one.is_away and one.instance_id != instance_id]
         reason = "it did not return before its session expired"
         return [Fence(one.member_id, reason) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
 
-    def _joining(self, topics: tuple[str, ...]) -> Join:
+    def _join_event(self, topics: tuple[str, ...]) -> Join:
         settings, (_, patterns) = self.settings, self._subscription
         strategy = settings["partition_assignment_strategy"]
         return Join(
             self.member_id, topics, patterns, settings["group_instance_id"],
-            () if strategy is None else (named(strategy)[0],), settings["session_timeout_ms"],
+            () if strategy is None else (resolve_assignor(strategy)[0],), settings["session_timeout_ms"],
             settings["max_poll_interval_ms"], settings["client_id"], self._host, self.rack_id,
             settings.get("classic"),
         )  # fmt: skip
@@ -202,18 +202,18 @@ class Membership:
         """
         epoch = self.page.epochs[self._slot]
         if self._is_unchanged(epoch):
-            self._seen, self.needs_refresh = epoch, True
+            self._read_page_epoch, self.needs_refresh = epoch, True
             return frozenset(self.owned), NONE
         for _ in range(MAX_ROUNDS):
-            self._seen = self.page.epochs[self._slot]
-            group = self._step(self._owning)
+            self._read_page_epoch = self.page.epochs[self._slot]
+            group = self._step(self._heartbeat_events)
             if self._check_topics():
                 continue
-            if group.target_epoch == group.epoch or not self._compute():
+            if group.target_epoch == group.epoch or not self._compute_target():
                 break
         member = group.members[self.member_id]
         self.epoch = member.epoch
-        self.is_settled = member.state is State.STABLE and 0 < member.epoch == group.target_epoch
+        self.is_settled = member.state is MemberState.STABLE and 0 < member.epoch == group.target_epoch
         return member.assigned, member.revoking | (frozenset(self.owned) - member.owned)
 
     def _is_unchanged(self, epoch: int) -> bool:
@@ -243,7 +243,7 @@ class Membership:
         return True
 
     def refresh(self) -> None:
-        """Compute the group's target if necessary, and read its next deadline. The background thread calls this."""
+        """Compute the group's target if necessary, and read its next deadline. The heartbeat thread calls this."""
         self.needs_refresh = False
         try:
             group, seen = self._engine.read(lambda snapshot: (self._load(snapshot).group, snapshot.version()))
@@ -258,16 +258,16 @@ class Membership:
 
         Both threads call this. If the one with the older transaction comes last, the group must be refreshed again.
         """
-        self.deadline_seen = max(self.deadline_seen, seen)
+        self.deadline_version = max(self.deadline_version, seen)
         self.deadline_ms = deadline_ms
-        if self.deadline_seen != seen:
+        if self.deadline_version != seen:
             self.needs_refresh = True
 
-    def _ensure_target(self, group: Group) -> None:
+    def _ensure_target(self, group: GroupStateMachine) -> None:
         if group.members and group.target_epoch < group.epoch:
-            self._compute()
+            self._compute_target()
 
-    def _owning(self, group: Group) -> list[Event]:
+    def _heartbeat_events(self, group: GroupStateMachine) -> list[Event]:
         """Return a heartbeat at the member's recorded epoch, with the partitions that it still owns."""
         known = group.members.get(self.member_id)
         if known is None:
@@ -288,7 +288,7 @@ class Membership:
     def release(self, revoked: Partitions) -> None:
         """Release partitions, so that other members may take them."""
         for log_id in revoked:
-            for known in (self.owned, self._committed, self.sought):
+            for known in (self.owned, self._committed, self.seek_offsets):
                 known.pop(log_id, None)
 
     def leave(self, *, is_final: bool = True) -> None:
@@ -308,7 +308,7 @@ class Membership:
         self._engine.member_files.end(self.file)
 
     def remove(self, why: str) -> None:
-        """Remove the member from the group. The background thread calls this."""
+        """Remove the member from the group. The heartbeat thread calls this."""
         self._ensure_target(self._step(lambda _: [Fence(self.member_id, why)]))
 
     def start_waiting(self) -> None:
@@ -326,10 +326,10 @@ class Membership:
 
     # Steps
 
-    def _step(self, prepare: Callable[[Group], Sequence[Event]]) -> Group:
+    def _step(self, prepare: Callable[[GroupStateMachine], Sequence[Event]]) -> GroupStateMachine:
         """Apply events to the group, under WRITE; return the changed group. Raises `FencedMemberError`."""
-        found: list[Group] = []
-        stepped, seen = Stepped(), 0
+        found: list[GroupStateMachine] = []
+        stepped, seen = StepResult(), 0
 
         def decide(snapshot: Snapshot) -> list[Append]:
             nonlocal stepped, seen
@@ -340,7 +340,7 @@ class Membership:
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
             found[:] = [loaded.group]
-            self._met = loaded.met
+            self._initial_topics = loaded.initial_topics
             seen = snapshot.version() - (not stepped.records)  # an empty transaction's number is reused
             return [Append(OFFSETS_LOG, internal_logs.batch_of(stepped.records))] if stepped.records else []
 
@@ -351,7 +351,7 @@ class Membership:
         self.record_deadline(found[0].next_deadline(), seen)
         return found[0]
 
-    def _compute(self) -> bool:
+    def _compute_target(self) -> bool:
         """Compute the target assignment for the group's epoch. Another member may install one first.
 
         Return False if only others can: the group chose a function that this member does not have, or the server has
@@ -360,7 +360,7 @@ class Membership:
         if self._engine.read(lambda snapshot: served_members(self._engine, snapshot, self.group_id)):
             return False
 
-        def subscribed(snapshot: Snapshot) -> tuple[Group, dict[str, TopicState | None]]:
+        def subscribed(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, TopicState | None]]:
             loaded = self._load(snapshot)
             group = loaded.group
             names = {name for member in group.members.values() for name in member.topics}
@@ -373,7 +373,7 @@ class Membership:
         chosen = strategy if callable(strategy) else group.assignor("cooperative-sticky")
         if isinstance(chosen, str) and chosen not in ASSIGNORS:
             return False
-        install = Install(group.epoch, assign(chosen, group.wants(), topics))
+        install = Install(group.epoch, assign(chosen, group.subscriptions(), topics))
         self._step(lambda _: [install])
         return True
 
@@ -399,7 +399,7 @@ class Membership:
         return change is not None
 
     @staticmethod
-    def _topics_change(loaded: Loaded, existing_names: Sequence[str]) -> TopicsChanged | None:
+    def _topics_change(loaded: LoadedGroup, existing_names: Sequence[str]) -> TopicsChanged | None:
         group = loaded.group
         matched = {
             member.member_id: matching(existing_names, member.patterns)
@@ -427,13 +427,13 @@ class Membership:
     ) -> None:
         """Commit the next offsets to read. Raises `FencedMemberError` unless this member owns all the partitions.
 
-        With `is_delivered`, they are the member's own positions, which may be stale (see `_ahead`). With `is_explicit`,
-        the user passed them, and may have computed them before another member owned a partition.
+        With `is_delivered`, they are the member's own positions, which may be stale (see `_without_stale`). With
+        `is_explicit`, the user passed them, and may have computed them before another member owned a partition.
         """
 
         def select(snapshot: Snapshot) -> Offsets:
-            selected = self._ahead(snapshot, offsets) if is_delivered else offsets
-            self._refuse_foreign(snapshot, selected)
+            selected = self._without_stale(snapshot, offsets) if is_delivered else offsets
+            self._check_ownership(snapshot, selected)
             if is_explicit:
                 self._refuse_outdated(snapshot, selected)
             return selected
@@ -445,7 +445,7 @@ class Membership:
         """Commit starting offsets. Raises `FencedMemberError` if the committed offsets differ from `known`."""
 
         def select(snapshot: Snapshot) -> Offsets:
-            self._refuse_foreign(snapshot, starts)
+            self._check_ownership(snapshot, starts)
             for log_id in starts:
                 topic, number = self.owned[log_id]
                 if committed_offset(snapshot, self._encoder, topic, number) != known.get(log_id):
@@ -455,7 +455,7 @@ class Membership:
         self._commit(select)
         self.record_commit(starts)
 
-    def _ahead(self, snapshot: Snapshot, offsets: Offsets) -> Offsets:
+    def _without_stale(self, snapshot: Snapshot, offsets: Offsets) -> Offsets:
         """Return these offsets, except those that would undo another member's commit. Requires WRITE.
 
         A passive member that has not applied the group's latest epoch may have lost a partition, or lost it and got it
@@ -463,7 +463,7 @@ class Membership:
         """
         if self._is_current():
             return offsets
-        owned = self.recorded(snapshot) or NONE
+        owned = self.recorded_partitions(snapshot) or NONE
         return {
             log_id: offset
             for log_id, offset in offsets.items()
@@ -472,7 +472,7 @@ class Membership:
 
     def _is_current(self) -> bool:
         """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
-        return not self.file.words[PASSIVE] or bool(self._applied == self.page.epochs[self._slot])
+        return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self._slot])
 
     def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
@@ -487,21 +487,21 @@ class Membership:
                     f"{committed} is committed, not {offset}: nothing was committed; iteration resumes there"
                 )
 
-    def applied(self) -> None:
+    def mark_applied(self) -> None:
         """Record that the member has applied the group's changes up to the last epoch that it read."""
-        self._applied, self.applied_epoch = self._seen, self.epoch
+        self._applied_page_epoch, self.applied_epoch = self._read_page_epoch, self.epoch
 
     def commit_confirmed(self) -> bool:
         """Commit the confirmed positions. If the member has not applied the group's latest epoch, return False instead.
 
         In that case a partition may have belonged to another member in the meantime, so that this member's position is
-        out of date. The background thread calls this as well. Epochs are raised under WRITE only.
+        out of date. The heartbeat thread calls this as well. Epochs are raised under WRITE only.
         """
         is_current = True
 
         def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
-            is_current = bool(self._applied == self.page.epochs[self._slot])
+            is_current = bool(self._applied_page_epoch == self.page.epochs[self._slot])
             positions = self.file.confirmed() if is_current else {}  # in this order: their update comes first
             return {
                 log_id: position
@@ -510,7 +510,7 @@ class Membership:
             }
 
         if select(self.owned):  # not those that were deleted
-            self._commit(lambda snapshot: select(self.recorded(snapshot) or NONE))
+            self._commit(lambda snapshot: select(self.recorded_partitions(snapshot) or NONE))
         return is_current
 
     def _commit(self, select: Callable[[Snapshot], Offsets], metadata: Mapping[int, str] | None = None) -> None:
@@ -537,22 +537,22 @@ class Membership:
         self._committed.update(offsets)
         self.file.advance(offsets)
         for log_id in offsets:
-            self.sought.pop(log_id, None)
+            self.seek_offsets.pop(log_id, None)
 
     def _owner(self, topics: TopicLookup, log_id: int) -> Owner | None:
         """Return a log's topic and partition. For this member's own logs, no other topics are loaded."""
         return self.owned.get(log_id) or topics.owner(log_id)
 
-    def _load(self, snapshot: Snapshot) -> Loaded:
+    def _load(self, snapshot: Snapshot) -> LoadedGroup:
         return load(snapshot, self.group_id, self._engine.member_files)
 
     @staticmethod
     def _topics(snapshot: Snapshot) -> TopicLookup:
         return TopicLookup(snapshot)
 
-    def _refuse_foreign(self, snapshot: Snapshot, offsets: Offsets) -> None:
+    def _check_ownership(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` unless the member exists and owns all these logs; under WRITE."""
-        owned = self.recorded(snapshot)
+        owned = self.recorded_partitions(snapshot)
         if owned is None:
             raise FencedMemberError(
                 f"{self.member_id} is no longer a member of group {self.group_id!r}: its partitions were reassigned; "
@@ -566,17 +566,17 @@ class Membership:
                 f"{description} of group {self.group_id!r} is not assigned to this member: nothing was committed"
             )
 
-    def recorded(self, snapshot: Snapshot) -> Partitions | None:
+    def recorded_partitions(self, snapshot: Snapshot) -> Partitions | None:
         """Return this member's partitions according to the group's records, or None if it is not a member."""
         raw, topics = snapshot.state(OFFSETS_LOG, self._key), self._topics(snapshot)
-        if raw is None or raw != self._valid or topics.epoch != self._valid_catalog:
-            found = self._as_recorded(raw, topics)
+        if raw is None or raw != self._cached_record or topics.epoch != self._cached_catalog:
+            found = self._decode_assignment(raw, topics)
             if found is None:
                 return None
-            self._valid, self._valid_catalog, self._valid_logs = raw or b"", topics.epoch, found[1]
-        return self._valid_logs
+            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", topics.epoch, found[1]
+        return self._cached_partitions
 
-    def _as_recorded(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:
+    def _decode_assignment(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:
         """Return this member's recorded epoch and partitions, or None if it is not a member."""
         record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
         if not isinstance(record, ConsumerGroupCurrentMemberAssignment):
@@ -605,7 +605,7 @@ class Membership:
         self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str] | None = None
     ) -> list[KeyedRecord]:
         """Return the records that commit offsets as part of another commit. Raises `FencedMemberError`."""
-        self._refuse_foreign(snapshot, offsets)
+        self._check_ownership(snapshot, offsets)
         return self._offset_records(self._topics(snapshot), offsets, metadata)
 
     def committed(self, topic: TopicState, number: int) -> int | None:
@@ -621,23 +621,23 @@ class Membership:
                 if (offset := committed_offset(snapshot, self._encoder, topic, number)) is not None
             }
         )
-        self._committed.update({log_id: offset for log_id, offset in found.items() if log_id not in self.sought})
+        self._committed.update({log_id: offset for log_id, offset in found.items() if log_id not in self.seek_offsets})
         return found
 
     def is_new(self, topic: TopicState, number: int) -> bool:
         """Return whether a partition was added after the group first subscribed to its topic."""
-        met = self._met.get(topic.topic_id)
-        return met is not None and number >= met.partition_count
+        initial_topics = self._initial_topics.get(topic.topic_id)
+        return initial_topics is not None and number >= initial_topics.partition_count
 
     def has_committed(self, log_id: int, offset: int) -> bool:
         """Return whether this offset, or a later one, is known to be committed. A user may commit ahead."""
         return self._committed.get(log_id, -1) >= offset
 
-    def moved(self, log_id: int, offset: int) -> None:
+    def record_seek(self, log_id: int, offset: int) -> None:
         """Record a seek. The member's next commit may be lower than its last one."""
         self.file.move(log_id, offset)
         self._committed.pop(log_id, None)
-        self.sought[log_id] = offset
+        self.seek_offsets[log_id] = offset
 
     def all_assignments(self) -> dict[str, list[TopicPartition]]:
         """Return all members of the group, with their partitions."""

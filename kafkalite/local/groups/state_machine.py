@@ -7,14 +7,14 @@ revokes partitions, then it takes those that others have released. Partitions th
     phase                  the member                                              left by
     ABSENT                 is not in the group                                     `Join`
     STABLE                 has all of its target, or has no target yet (epoch 0)   a new target
-    UNREVOKED_PARTITIONS   must release partitions, and keeps its epoch            `Owns` without them, or fencing
-    UNRELEASED_PARTITIONS  is at the target's epoch, and waits for partitions      the others' release of them
+    UNREVOKED              must release partitions, and keeps its epoch            `Owns` without them, or fencing
+    UNRELEASED             is at the target's epoch, and waits for partitions      the others' release of them
                            that others have not released yet
-    AWAY                   is static (KIP-345), and its process exited. It      `Join` with its instance id, or the
+    AWAY                   is static (KIP-345), and its process exited. It         `Join` with its instance id, or the
                            keeps the partitions of its target; others are free     end of its session
 
 `TRANSITIONS` (`events`) says which phase may follow after which event. `step` refuses an event without a row, and
-asserts every change of every member; `picture` draws the table.
+asserts every change of every member; `state_diagram` draws the table.
 
 A partition is an opaque number, here a log id, and is never used again. Nor is a member's id. Each event comes with the
 time, in ms of one monotonic clock. Deadlines may be lost: `load` then gives each member that must do something one more
@@ -42,13 +42,14 @@ this, and that every member's state fits its partitions.
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final, cast
 
-from kafkalite.local.groups.assignors import Wants
+from kafkalite.local.groups.assignors import MemberSubscription
 from kafkalite.local.groups.events import (
     LEAVE_EPOCH,
     NONE,
     STATIC_LEAVE_EPOCH,
     TRANSITIONS,
     Assigned,
+    ConsumerGroupMember,
     Event,
     Fence,
     Gone,
@@ -57,17 +58,16 @@ from kafkalite.local.groups.events import (
     Install,
     Join,
     Leave,
-    Member,
+    MemberPhase,
+    MemberRemoved,
+    MemberState,
     NeedsTarget,
     Output,
     Owns,
     Partitions,
-    Phase,
-    Removed,
-    State,
     Tick,
     TopicsChanged,
-    picture,
+    state_diagram,
 )
 
 __all__ = [
@@ -77,26 +77,26 @@ __all__ = [
     "TARGET_TIMEOUT_MS",
     "TRANSITIONS",
     "Assigned",
+    "ConsumerGroupMember",
     "Event",
     "Fence",
     "Gone",
-    "Group",
     "GroupError",
     "GroupState",
+    "GroupStateMachine",
     "Install",
     "Join",
     "Leave",
-    "Member",
+    "MemberPhase",
+    "MemberRemoved",
+    "MemberState",
     "NeedsTarget",
     "Output",
     "Owns",
     "Partitions",
-    "Phase",
-    "Removed",
-    "State",
     "Tick",
     "TopicsChanged",
-    "picture",
+    "state_diagram",
 ]
 
 TARGET_TIMEOUT_MS: Final = 1_000
@@ -109,14 +109,14 @@ JOIN_FIELDS: Final = (
 """The fields that a `Join` may change."""
 
 
-class Group:
+class GroupStateMachine:
     """One consumer group. It is loaded from its records for each step, or kept by a server."""
 
     def __init__(self, group_id: str) -> None:
         self.group_id = group_id
         self.epoch = 0
         self.target_epoch = 0
-        self.members: dict[str, Member] = {}
+        self.members: dict[str, ConsumerGroupMember] = {}
         self.target: dict[str, Partitions] = {}
         self.target_deadline_ms: int | None = None
         """When another member is asked for the missing target."""
@@ -131,11 +131,11 @@ class Group:
         group_id: str,
         epoch: int,
         target_epoch: int,
-        members: Iterable[Member],
+        members: Iterable[ConsumerGroupMember],
         target: Mapping[str, Partitions],
         now_ms: int,
         target_deadline_ms: int | None = None,
-    ) -> "Group":
+    ) -> "GroupStateMachine":
         """Load a group from its records; the group takes ownership of `members`.
 
         If a member must do something and has no `deadline_ms`, it gets one more interval from `now_ms` on. So does a
@@ -168,11 +168,11 @@ class Group:
         """Return the member that owns a partition now, even if it must revoke it."""
         return next((member.member_id for member in self.members.values() if partition in member.owned), None)
 
-    def wants(self) -> dict[str, Wants]:
+    def subscriptions(self) -> dict[str, MemberSubscription]:
         """Return an assignor's input. A member counts as owning its target, so a move in progress is not undone."""
         return {
-            member.member_id: Wants(
-                member.wanted, self.target.get(member.member_id, member.assigned), member.instance_id
+            member.member_id: MemberSubscription(
+                member.subscribed_topics, self.target.get(member.member_id, member.assigned), member.instance_id
             )
             for member in self.members.values()
         }
@@ -202,7 +202,7 @@ class Group:
             "group": self.group_id, "state": str(self.state), "epoch": self.epoch, "target epoch": self.target_epoch,
             "members": {
                 member.member_id: {
-                    "epoch": member.epoch, "state": str(member.phase), "topics": sorted(member.wanted),
+                    "epoch": member.epoch, "state": str(member.phase), "topics": sorted(member.subscribed_topics),
                     "assigned": sorted(member.assigned), "revoking": sorted(member.revoking),
                     "target": sorted(self.target.get(member.member_id, NONE)),
                 }
@@ -221,14 +221,14 @@ class Group:
             problems.append(f"the target of epoch {self.target_epoch} is not of this group at {self.epoch}")
         return problems
 
-    def _problems(self, member: Member) -> Iterable[str]:
+    def _problems(self, member: ConsumerGroupMember) -> Iterable[str]:
         """Yield the inconsistencies between a member's state and its partitions."""
         name, target = member.member_id, self.target.get(member.member_id)
         if member.epoch > self.target_epoch or not member.previous_epoch <= max(member.epoch, self.target_epoch):
             yield f"{name}: epoch {member.epoch} beyond the target's, {self.target_epoch}"
         if member.assigned & member.revoking:
             yield f"{name}: both assigned and revoking {sorted(member.assigned & member.revoking)}"
-        if bool(member.revoking) != (member.phase is Phase.UNREVOKED):
+        if bool(member.revoking) != (member.phase is MemberPhase.UNREVOKED):
             yield f"{name}: {member.phase}, giving up {sorted(member.revoking)}"
         if (member.deadline_ms is None) != (member.allowed_ms is None):
             yield f"{name}: {member.phase}, with the deadline {member.deadline_ms}"
@@ -236,17 +236,17 @@ class Group:
             yield f"{name}: away, and has no instance id to come back by"
         if target is None and (member.assigned or member.epoch > 0):
             yield f"{name}: at epoch {member.epoch} with {sorted(member.assigned)}, and has no target"
-        if target is not None and member.phase is not Phase.UNREVOKED:
+        if target is not None and member.phase is not MemberPhase.UNREVOKED:
             yield from self._unsettled(member, target)
 
-    def _unsettled(self, member: Member, target: Partitions) -> Iterable[str]:
+    def _unsettled(self, member: ConsumerGroupMember, target: Partitions) -> Iterable[str]:
         """Yield the ways in which a member could have advanced but did not."""
         missing = target - member.assigned
         if member.assigned - target:
             yield f"{member.member_id}: has {sorted(member.assigned - target)} beyond its target"
         if member.is_away:
             return
-        if member.epoch != self.target_epoch or bool(missing) != (member.state is State.UNRELEASED_PARTITIONS):
+        if member.epoch != self.target_epoch or bool(missing) != (member.state is MemberState.UNRELEASED_PARTITIONS):
             yield f"{member.member_id}: {member.state} at epoch {member.epoch}, and lacks {sorted(missing)}"
         for partition in missing:
             if self.owner(partition) is None:
@@ -269,15 +269,15 @@ class Group:
         outputs = self.HANDLERS[type(event)](self, event, now_ms)
         for member_id in before.keys() | self.members.keys():
             member = self.members.get(member_id)
-            row = before.get(member_id, Phase.ABSENT), None if subject not in (None, member_id) else type(event)
-            after = Phase.ABSENT if member is None else member.phase
+            row = before.get(member_id, MemberPhase.ABSENT), None if subject not in (None, member_id) else type(event)
+            after = MemberPhase.ABSENT if member is None else member.phase
             assert after in TRANSITIONS[row], f"{member_id}: {row} went to {after}, which is not in the table"
         pending, self._pending_outputs = self._pending_outputs, []
         return pending + outputs
 
     def _refuse_unknown_member(self, member_id: str, event: type[Event]) -> None:
         member = self.members.get(member_id)
-        if (Phase.ABSENT if member is None else member.phase, event) in TRANSITIONS:
+        if (MemberPhase.ABSENT if member is None else member.phase, event) in TRANSITIONS:
             return
         if member is None:
             raise GroupError(
@@ -292,7 +292,7 @@ class Group:
     def _join(self, event: Join, now_ms: int) -> list[Output]:
         former = self.members.get(event.member_id) or self._instance(event.instance_id)
         self._refuse_join(event, former)
-        vote, wanted = self._vote(), None if former is None else former.wanted
+        vote, wanted = self._vote(), None if former is None else former.subscribed_topics
         outputs: list[Output] = []
         if event.member_id not in self.members:
             outputs += self._admit(event, former)
@@ -304,11 +304,11 @@ class Group:
             if getattr(member, name) != getattr(event, name):
                 setattr(member, name, getattr(event, name))
                 self.changed.add(member.member_id)
-        if wanted != member.wanted or vote != self._vote():
+        if wanted != member.subscribed_topics or vote != self._vote():
             outputs += self._raise_epoch(now_ms)
         return [*outputs, *self._settle_all(now_ms)]
 
-    def _refuse_join(self, event: Join, former: Member | None) -> None:
+    def _refuse_join(self, event: Join, former: ConsumerGroupMember | None) -> None:
         holder = self._instance(event.instance_id)
         replaces_holder = holder is not None and holder is former and holder.is_away
         if holder is not None and holder.member_id != event.member_id and not replaces_holder:
@@ -321,12 +321,12 @@ class Group:
         if not _common(lists) and any(lists):
             raise GroupError("inconsistent_protocol", _nothing_in_common(self.group_id, lists))
 
-    def _admit(self, event: Join, former: Member | None) -> list[Output]:
+    def _admit(self, event: Join, former: ConsumerGroupMember | None) -> list[Output]:
         """Add a member. With the instance id of an absent member it takes that one's place and partitions.
 
         As in Kafka it starts at epoch 0, and so receives its assignment even if no partition moves.
         """
-        member = Member(event.member_id, event.topics, instance_id=event.instance_id)
+        member = ConsumerGroupMember(event.member_id, event.topics, instance_id=event.instance_id)
         self.members[member.member_id] = member
         self.changed.add(member.member_id)
         if former is None:
@@ -335,9 +335,9 @@ class Group:
         if former.member_id in self.target:
             self.target[member.member_id] = self.target[former.member_id]
         self._forget(former)
-        return [Removed(former.member_id, "replaced", NONE)]
+        return [MemberRemoved(former.member_id, "replaced", NONE)]
 
-    def _instance(self, instance_id: str | None) -> Member | None:
+    def _instance(self, instance_id: str | None) -> ConsumerGroupMember | None:
         if instance_id is None:
             return None
         return next((one for one in self.members.values() if one.instance_id == instance_id), None)
@@ -357,11 +357,11 @@ class Group:
     def _fence(self, event: Fence, now_ms: int) -> list[Output]:
         return self._remove([(self.members[event.member_id], event.why)], now_ms)
 
-    def _mark_away(self, member: Member, now_ms: int) -> list[Output]:
+    def _mark_away(self, member: ConsumerGroupMember, now_ms: int) -> list[Output]:
         """Mark a static member as away. It keeps its partitions, except those that it was revoking."""
         if member.is_away:
             return []
-        member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, State.STABLE
+        member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, MemberState.STABLE
         member.deadline_ms = now_ms + member.session_timeout_ms
         self.changed.add(member.member_id)
         return self._settle_all(now_ms)
@@ -374,11 +374,11 @@ class Group:
             return []
         member.revoking &= event.owned
         if not member.revoking:
-            member.state, member.deadline_ms = State.STABLE, None
+            member.state, member.deadline_ms = MemberState.STABLE, None
         self.changed.add(member.member_id)
         return self._settle_all(now_ms)
 
-    def _refuse_claim(self, member: Member, event: Owns) -> None:
+    def _refuse_claim(self, member: ConsumerGroupMember, event: Owns) -> None:
         if not member.previous_epoch <= event.epoch <= member.epoch:
             raise GroupError(
                 "fenced_member_epoch",
@@ -421,8 +421,8 @@ class Group:
             truncated += [member_id] * (not event.existing >= member.owned)
             member.topics = topics
             member.assigned, member.revoking = member.assigned & event.existing, member.revoking & event.existing
-            if not member.revoking and member.state is State.UNREVOKED_PARTITIONS:
-                member.state, member.deadline_ms = State.STABLE, None
+            if not member.revoking and member.state is MemberState.UNREVOKED_PARTITIONS:
+                member.state, member.deadline_ms = MemberState.STABLE, None
             if member_id in self.target:
                 self.target[member_id] = target & event.existing
         outputs = [*self._raise_epoch(now_ms), *self._settle_all(now_ms)]
@@ -442,7 +442,7 @@ class Group:
         self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
         return [NeedsTarget(self.epoch)]
 
-    HANDLERS: ClassVar[Mapping[type[Event], Callable[["Group", Any, int], list[Output]]]] = {
+    HANDLERS: ClassVar[Mapping[type[Event], Callable[["GroupStateMachine", Any, int], list[Output]]]] = {
         Join: _join,
         Leave: _leave,
         Gone: _gone,
@@ -455,14 +455,14 @@ class Group:
 
     # Consequences
 
-    def _remove(self, removed: Iterable[tuple[Member, str]], now_ms: int) -> list[Output]:
+    def _remove(self, removed: Iterable[tuple[ConsumerGroupMember, str]], now_ms: int) -> list[Output]:
         outputs: list[Output] = []
         for member, why in removed:
-            outputs.append(Removed(member.member_id, why, member.owned))
+            outputs.append(MemberRemoved(member.member_id, why, member.owned))
             self._forget(member)
         return [*outputs, *self._raise_epoch(now_ms), *self._settle_all(now_ms)]
 
-    def _forget(self, member: Member) -> None:
+    def _forget(self, member: ConsumerGroupMember) -> None:
         del self.members[member.member_id]
         self.target.pop(member.member_id, None)
         self.changed.add(member.member_id)
@@ -496,7 +496,7 @@ class Group:
                 self.changed.add(member.member_id)
         return outputs
 
-    def _settle(self, member: Member, owners: dict[int, str], now_ms: int) -> bool:
+    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         """Move one member a step; return whether it moved. A member without a target stays at epoch 0."""
         target = self.target.get(member.member_id)
         if target is None or member.revoking or self._is_settled(member):
@@ -504,30 +504,30 @@ class Group:
         surplus = member.assigned - target
         if surplus:
             member.assigned -= surplus
-            member.revoking, member.state = surplus, State.UNREVOKED_PARTITIONS
+            member.revoking, member.state = surplus, MemberState.UNREVOKED_PARTITIONS
             member.deadline_ms = now_ms + member.rebalance_timeout_ms
             return True
         free = frozenset(one for one in target if owners.get(one, member.member_id) == member.member_id)
-        state = State.STABLE if free == target else State.UNRELEASED_PARTITIONS
+        state = MemberState.STABLE if free == target else MemberState.UNRELEASED_PARTITIONS
         if (member.epoch, member.assigned, member.state) == (self.target_epoch, free, state):
             return False
         owners.update(dict.fromkeys(free, member.member_id))
         member.epoch, member.assigned, member.state, member.deadline_ms = self.target_epoch, free, state, None
         return True
 
-    def _is_settled(self, member: Member) -> bool:
+    def _is_settled(self, member: ConsumerGroupMember) -> bool:
         """Return whether a member has reached its target."""
         if member.is_away:
             return True
-        is_at_target = member.epoch == self.target_epoch and member.state is State.STABLE
+        is_at_target = member.epoch == self.target_epoch and member.state is MemberState.STABLE
         return is_at_target and member.assigned == self.target.get(member.member_id)
 
 
-def _assigned(member: Member) -> Assigned:
+def _assigned(member: ConsumerGroupMember) -> Assigned:
     return Assigned(member.member_id, member.epoch, member.assigned, member.revoking)
 
 
-def _expiry_reason(member: Member) -> str:
+def _expiry_reason(member: ConsumerGroupMember) -> str:
     if member.is_away:
         return f"it did not return within its session timeout of {member.session_timeout_ms} ms"
     return f"it did not release its partitions within {member.rebalance_timeout_ms} ms"

@@ -6,7 +6,7 @@ the epoch before each run of records.
 Sometimes the step itself takes a partition from a member: when no record of the partition is in flight, and the member
 has no callbacks. So two members in one thread do not wait for each other. The order of reads and writes makes this
 safe. The step raises the epoch, then reads the member's file. The member marks a partition as in flight, then reads the
-epoch. Each calls `fence` in between.
+epoch. Each calls `memory_barrier` in between.
 
 A step that takes a partition from a member also commits the member's confirmed position there, from its file. So no
 confirmed record is repeated, whether the member releases the partition, leaves, or was killed.
@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 
 from kafkalite.common.topic_state import matching
 from kafkalite.formats.codec.internal_records import OffsetCommits
-from kafkalite.local.groups.group_log import Loaded, committed_offset, keep_deadlines
-from kafkalite.local.groups.state_machine import NONE, Event, Gone, Group, Owns, Partitions
+from kafkalite.local.groups.group_log import LoadedGroup, committed_offset, store_deadlines
+from kafkalite.local.groups.state_machine import NONE, Event, Gone, GroupStateMachine, Owns, Partitions
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.system import clock
@@ -32,14 +32,14 @@ from kafkalite.system.shared_page import SharedPage
 _barrier = threading.Lock()
 
 
-def fence() -> None:
+def memory_barrier() -> None:
     """Make earlier writes visible before later reads: taking a lock is a full memory barrier."""
     with _barrier:
         pass
 
 
 @dataclass(slots=True)
-class Stepped:
+class StepResult:
     """The result of a step: records to append, whether the group changed, members that are removed or away."""
 
     records: list[KeyedRecord] = field(default_factory=list)
@@ -57,7 +57,7 @@ class Stepped:
             files.remove(file_name(member_id))
 
 
-def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: SharedPage, slot: int) -> Stepped:
+def step(loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page: SharedPage, slot: int) -> StepResult:
     """Step a group, under WRITE. Raises `GroupError`."""
     group, now = loaded.group, clock.boot_ms()
     before, members = _owned(group), set(group.members)
@@ -65,27 +65,29 @@ def step(loaded: Loaded, events: Sequence[Event], files: MemberFiles, page: Shar
     _remove_exited(group, files, now)
     for event in events:
         group.step(event, now)
-    stepped = Stepped()
+    stepped = StepResult()
     if group.changed:
         stepped.is_changed = True
         # At least one more than before: a failed transaction leaves its number to the next one.
         page.epochs[slot] = max(page.epochs[slot] + 1, loaded.snapshot.version())
-        fence()
+        memory_barrier()
         _move_idle(group, files, now)
     after = _owned(group)
     _clear_gained(files, before, after)
     for name in after:  # a member restarts a partition that it had to revoke, even if this step returns it
         after[name] -= revoking.get(name, NONE) - group.members[name].revoking
     lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
-    kept = [record for name, logs in lost.items() if logs for record in confirmed(loaded, files, name, logs)]
+    kept = [
+        record for name, logs in lost.items() if logs for record in confirmed_offset_records(loaded, files, name, logs)
+    ]
     stepped.records = [*kept, *loaded.changes()]
     stepped.gone = sorted(members - group.members.keys())
     stepped.away = [name for name, member in group.members.items() if member.is_away]
-    keep_deadlines(group, files)
+    store_deadlines(group, files)
     return stepped
 
 
-def _owned(group: Group) -> dict[str, Partitions]:
+def _owned(group: GroupStateMachine) -> dict[str, Partitions]:
     """Return each member's partitions by member id. Absent members are omitted, because they confirm nothing."""
     return {one.member_id: one.owned for one in group.members.values() if not one.is_away}
 
@@ -102,7 +104,7 @@ def _clear_gained(files: MemberFiles, before: Mapping[str, Partitions], after: M
             file.clear(gained)
 
 
-def _remove_exited(group: Group, files: MemberFiles, now: int) -> None:
+def _remove_exited(group: GroupStateMachine, files: MemberFiles, now: int) -> None:
     """Report members whose files are gone to the group: they have exited unnoticed."""
     present = _owned(group)
     names = files.names() if present else set()
@@ -111,7 +113,7 @@ def _remove_exited(group: Group, files: MemberFiles, now: int) -> None:
             group.step(Gone(member_id), now)
 
 
-def _move_idle(group: Group, files: MemberFiles, now: int) -> None:
+def _move_idle(group: GroupStateMachine, files: MemberFiles, now: int) -> None:
     """Take partitions from passive members, except the one in flight."""
     for member in list(group.members.values()):
         file = files.find(member.member_id) if member.revoking else None
@@ -122,7 +124,9 @@ def _move_idle(group: Group, files: MemberFiles, now: int) -> None:
             group.step(Owns(member.member_id, member.epoch, member.assigned | kept), now)
 
 
-def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitions) -> list[KeyedRecord]:
+def confirmed_offset_records(
+    loaded: LoadedGroup, files: MemberFiles, member_id: str, logs: Partitions
+) -> list[KeyedRecord]:
     """Return the records that commit a member's confirmed positions in these partitions. Requires WRITE."""
     file, encoder = files.find(member_id), OffsetCommits(loaded.group.group_id)
     records: list[KeyedRecord] = []
@@ -138,6 +142,6 @@ def confirmed(loaded: Loaded, files: MemberFiles, member_id: str, logs: Partitio
     return records
 
 
-def resolved(engine: Engine, names: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
+def resolve_topics(engine: Engine, names: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
     """Return these names, and the topics that the patterns currently match."""
     return tuple(sorted({*names, *matching(engine.topic_names(), patterns)})) if patterns else tuple(sorted(names))

@@ -111,9 +111,7 @@ def _transaction(key: bytes, value: bytes, topic: TopicState) -> tuple[int, dict
     return state.producer_id, {number: begin for (name, number), begin in pairs if name == topic.name}
 
 
-def lag(
-    engine: Engine, topic: TopicState, partition: int, offset: int, end: int, *, counts_undecided: bool = True
-) -> int:
+def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int) -> int:
     """Return how many offsets before `end` a reader at `offset` still has to read.
 
     The result is 0 if no record is left. The last offsets may belong to a transaction marker, to aborted records, or to
@@ -130,7 +128,7 @@ def lag(
                 return end - offset
     except (CorruptRecordError, OffsetOutOfRangeError):
         return end - offset
-    return max(0, end - reader.offset) if counts_undecided else 0
+    return max(0, end - reader.offset)
 
 
 class LogReader:
@@ -148,7 +146,7 @@ class LogReader:
         """Whether to skip the records of aborted and undecided transactions."""
         self._rows: list[BatchRow] = []
         self._markers: Markers | None = None
-        self._awaits: Envelope | None = None
+        self._undecided: Envelope | None = None
         self._next_check_ms = 0
 
     def seek(self, offset: int) -> None:
@@ -158,7 +156,7 @@ class LogReader:
             rows.pop()
         self.offset = offset
         self._rows = rows
-        self._awaits = None
+        self._undecided = None
         if self._markers is not None and offset < self._markers.start:
             self._markers = None
 
@@ -205,8 +203,8 @@ class LogReader:
             if found.envelope.is_control:
                 continue
             try:
-                is_committed = self.verdict(found.envelope)
-                is_compacted = is_committed is not None and not self.is_undisturbed(found.envelope)
+                is_committed = self.is_committed(found.envelope)
+                is_compacted = is_committed is not None and not self.is_uncompacted(found.envelope)
             except BaseException:
                 self.seek(max(start, found.envelope.base_offset))  # the next call reads this batch again
                 raise
@@ -217,24 +215,24 @@ class LogReader:
                 break
             if is_committed is None:
                 self.offset = max(start, found.envelope.base_offset)
-                self._awaits = found.envelope
+                self._undecided = found.envelope
                 if not self._look_up():
                     return None
         return found
 
-    def verdict(self, envelope: Envelope) -> bool | None:
+    def is_committed(self, envelope: Envelope) -> bool | None:
         """Return whether a transactional batch of this log was committed, or None if it is undecided.
 
-        The result is valid only if `is_undisturbed` is true afterward.
+        The result is valid only if `is_uncompacted` is true afterward.
         """
         if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
             self._markers = Markers(envelope)
         return self._markers.is_committed(envelope) if self._scan(envelope) else None
 
-    def is_undisturbed(self, envelope: Envelope) -> bool:
+    def is_uncompacted(self, envelope: Envelope) -> bool:
         """Return whether compaction has not yet reached a transactional batch, and therefore its marker.
 
-        Otherwise a verdict may have come from the marker of the producer's next transaction.
+        Otherwise the outcome may have come from the marker of the producer's next transaction.
         """
         row = batch_at(self._engine, self._topic, self.partition, envelope.base_offset)
         if row is None or not row.is_copy:
@@ -287,12 +285,12 @@ class LogReader:
 
     def _look_up(self) -> bool:
         """Look up the positions of the next batches; return whether there are any."""
-        awaits, self._rows = self._awaits, []
+        awaits, self._rows = self._undecided, []
         is_decided = awaits is None or self._scan(awaits)
         rows = self._published(self.offset)
         if not is_decided and rows and self._header(rows[0]) == awaits:
             return self._is_abandoned() and self._look_up()
-        self._awaits = None  # decided, or compaction made plain records of it, and removed the control batch
+        self._undecided = None  # decided, or compaction made plain records of it, and removed the control batch
         rows.reverse()
         self._rows = rows
         return bool(rows)

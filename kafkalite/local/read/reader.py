@@ -118,8 +118,8 @@ class LocalReader:
     def _next_reader(self, deadline: Deadline | None) -> PartitionReader:
         """Return the next partition that has a batch. Raises StopIteration at the end, or at the deadline."""
         while True:
-            if self._growing and self._has_grown():
-                self._grow()
+            if self._growing and self._has_new_partitions():
+                self._add_partitions()
             for _ in range(len(self._readers)):
                 turn = self._turn % len(self._readers)
                 reader = self._readers[turn]
@@ -130,18 +130,18 @@ class LocalReader:
                     return reader
                 else:
                     self._turn += 1
-            if self._growing and self._has_grown():
+            if self._growing and self._has_new_partitions():
                 continue
             if not self._readers or (deadline is not None and deadline.passed()):
                 raise StopIteration
             wait = self._wait or self._engine.wakeup.wait
             wait([reader.log.log_id for reader in self._readers], self._has_more, deadline or Deadline(None))
 
-    def _has_grown(self) -> bool:
+    def _has_new_partitions(self) -> bool:
         """Return whether the last lookup found partitions that are not followed yet."""
         return any(count < source.topic.partition_count for source, count in self._growing)
 
-    def _grow(self) -> None:
+    def _add_partitions(self) -> None:
         """Follow new partitions from their beginning."""
         for number, (source, known) in enumerate(self._growing):
             count, start = source.topic.partition_count, source.topic.added_start_offset
@@ -153,7 +153,7 @@ class LocalReader:
 
         Raises `StoreGoneError` if there will never be one: the store was deleted, or replaced by a backup.
         """
-        if any(reader.log.has_next() for reader in self._readers) or self._has_grown():
+        if any(reader.log.has_next() for reader in self._readers) or self._has_new_partitions():
             return True
         self._engine.journal.segments.root.check_exists()
         return False

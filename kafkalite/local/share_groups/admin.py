@@ -13,7 +13,7 @@ from kafkalite.formats.codec.group_records import ShareGroupMetadata
 from kafkalite.formats.codec.internal_records import ShareSnapshot, decode, group_prefix
 from kafkalite.local.share_groups import retries
 from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
-from kafkalite.local.share_groups.state import Progress, SharePartitionKey, ShareState
+from kafkalite.local.share_groups.state import SharePartitionKey, SharePartitionProgress, ShareState
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
@@ -43,7 +43,9 @@ def has_state(snapshot: Snapshot, group_id: str, topic_id: bytes, partition: int
     return snapshot.state(SHARE_LOG, key) is not None
 
 
-def progress(engine: Engine, group_id: str, topics: Iterable[TopicState]) -> list[tuple[SharePartitionKey, Progress]]:
+def progress(
+    engine: Engine, group_id: str, topics: Iterable[TopicState]
+) -> list[tuple[SharePartitionKey, SharePartitionProgress]]:
     """Return the group's progress in each partition of these topics."""
     keys = [SharePartitionKey(group_id, topic, number) for topic in topics for number in range(topic.partition_count)]
     return list(ShareState(engine, group_id).progress(keys).items())

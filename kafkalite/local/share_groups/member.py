@@ -17,7 +17,7 @@ from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
 from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, ShareStep
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Span
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, RecordSpan
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
@@ -150,25 +150,25 @@ class LocalShareMember:
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
         """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited."""
         keys = self._all_keys()
-        survey = self._state.survey(keys, self._readable(ends))
-        if survey.candidates:
+        scan = self._state.scan_partitions(keys, self._readable(ends))
+        if scan.candidates:
             return True
-        if (ends is not None and survey.is_finished) or deadline.passed():
+        if (ends is not None and scan.is_finished) or deadline.passed():
             return False
         log_ids = [key.log_id for key in keys]
         if ends is not None:
             log_ids.append(SHARE_LOG)  # only a wait for the end depends on what other members finish
         seconds = deadline.timeout()
-        if survey.recheck_ms is not None:
-            seconds = min(deadline.left(), max(0, survey.recheck_ms - clock.boot_ms() + 1) / 1000)
+        if scan.recheck_ms is not None:
+            seconds = min(deadline.left(), max(0, scan.recheck_ms - clock.boot_ms() + 1) / 1000)
 
         def is_ready() -> bool:
             if is_stopping():
                 return True
-            now = self._state.survey(keys, self._readable(ends))
+            now = self._state.scan_partitions(keys, self._readable(ends))
             if now.candidates or (ends is not None and now.is_finished) or self._has_new_partitions():
                 return True
-            return now.recheck_ms is not None and now.recheck_ms < (survey.recheck_ms or MAX_OFFSET) - 1
+            return now.recheck_ms is not None and now.recheck_ms < (scan.recheck_ms or MAX_OFFSET) - 1
 
         (sleep or self._engine.wakeup.wait)(log_ids, is_ready, Deadline(seconds))
         return True
@@ -207,7 +207,7 @@ class LocalShareMember:
             self._state.start(keys)
             self._turn = (self._turn + 1) % len(keys)
             step.ends = self._readable(exchange.ends)
-            step.candidates = self._state.survey(keys[self._turn :] + keys[: self._turn], step.ends).candidates
+            step.candidates = self._state.scan_partitions(keys[self._turn :] + keys[: self._turn], step.ends).candidates
             self._touched.update(step.candidates)
         if exchange.is_last:
             step.leaves = list(self._touched)
@@ -285,7 +285,9 @@ class LocalShareMember:
                     step.delivery_counts[key, offset] = count
                     size += letter.batch.size
 
-    def _send_dead_letters(self, archiving: Mapping[SharePartitionKey, Iterable[Span]], exchange: Exchange) -> None:
+    def _send_dead_letters(
+        self, archiving: Mapping[SharePartitionKey, Iterable[RecordSpan]], exchange: Exchange
+    ) -> None:
         """Copy archived records to the dead letter topic. A copy and its record's new state are one commit."""
         group_id, target = self._config.group_id, self._letter_topic()
         for key, spans in archiving.items():

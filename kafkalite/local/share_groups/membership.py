@@ -111,14 +111,14 @@ def leave(snapshot: WritableSnapshot, group_id: str, member_id: str) -> None:
     snapshot.set_share_member(ShareGroupMemberMetadata.key_of(group_id=group_id, member_id=member_id), None)
 
 
-def living(snapshot: Snapshot, files: MemberFiles, group_id: str) -> list[ShareGroupMemberMetadata]:
+def live_members(snapshot: Snapshot, files: MemberFiles, group_id: str) -> list[ShareGroupMemberMetadata]:
     """Return the members of a group whose processes are running."""
     return [member for member in _members(snapshot, group_id) if files.is_alive(member.member_id)]
 
 
 def has_embedded(snapshot: Snapshot, files: MemberFiles, group_id: str) -> bool:
     """Return whether a group has a live member that is kafkalite's own, not a Kafka share consumer."""
-    return any(not member.client_host for member in living(snapshot, files, group_id))
+    return any(not member.client_host for member in live_members(snapshot, files, group_id))
 
 
 def _members(snapshot: Snapshot, group_id: str) -> Iterator[ShareGroupMemberMetadata]:

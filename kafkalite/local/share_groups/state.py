@@ -39,26 +39,26 @@ from kafkalite.local.share_groups import membership, retries
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.state_machine import (
     MAX_OFFSET,
-    NOBODY,
+    NO_OWNER,
     Acknowledge,
     Acquire,
     Acquired,
+    AcquisitionLock,
     Archive,
     Archived,
-    Batch,
+    ExpireLocks,
     Freed,
-    Gone,
-    Lock,
     LogStart,
     Output,
+    OwnersGone,
+    PartitionSnapshot,
     Postponed,
+    RecordSpan,
+    RecordState,
     Refused,
     SharePartition,
-    Span,
-    State,
-    Tick,
+    StoredSpan,
 )
-from kafkalite.local.share_groups.state_machine import Snapshot as PartitionSnapshot
 from kafkalite.storage import delayed, group_config, internal_logs
 from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
@@ -92,7 +92,7 @@ class SharePartitionKey:
         return f"<SharePartitionKey {self.topic.name!r}, partition {self.partition}>"
 
 
-class Taken(NamedTuple):
+class AcquiredRange(NamedTuple):
     """Acquired records of a share partition."""
 
     key: SharePartitionKey
@@ -119,11 +119,11 @@ class ShareStep:
     letters: dict[SharePartitionKey, Letters] = field(default_factory=dict)
     delivery_counts: dict[tuple[SharePartitionKey, int], int] = field(default_factory=dict)
     """Of the owner's own records among `letters`. Those are written even if the log start offset has passed them."""
-    taken: list[Taken] = field(default_factory=list)
+    taken: list[AcquiredRange] = field(default_factory=list)
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
     archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
     freed: set[SharePartitionKey] = field(default_factory=set)
-    archiving: dict[SharePartitionKey, list[Span]] = field(default_factory=dict)
+    archiving: dict[SharePartitionKey, list[RecordSpan]] = field(default_factory=dict)
     """Archived records that must still be sent to the dead letter topic."""
 
     def partitions(self) -> list[SharePartitionKey]:
@@ -136,7 +136,7 @@ class ShareStep:
             results.clear()
 
 
-class Survey(NamedTuple):
+class PartitionScan(NamedTuple):
     """The share partitions that have work, and when to check again (ms since boot) if nothing else happens."""
 
     candidates: list[SharePartitionKey]
@@ -144,7 +144,7 @@ class Survey(NamedTuple):
     is_finished: bool
 
 
-class Progress(NamedTuple):
+class SharePartitionProgress(NamedTuple):
     """A group's progress in a partition.
 
     All records before the start offset are finished. `unfinished` records before `end` are not, and `in_flight` of
@@ -162,7 +162,7 @@ class _Loaded(NamedTuple):
     partition: SharePartition
     stored: ShareSnapshot | None
     snapshot: PartitionSnapshot
-    locks: list[Lock]
+    locks: list[AcquisitionLock]
 
 
 class ShareState:
@@ -181,7 +181,7 @@ class ShareState:
         """Only a member needs the settings. Inspecting or resetting the group does not."""
         self._engine = engine
         self.group_id = group_id
-        self.owner = NOBODY
+        self.owner = NO_OWNER
         self._max_delivery_count = max_delivery_count
         self._acquire_timeout_ms = acquire_timeout_ms
         self._has_dead_letter = has_dead_letter
@@ -234,7 +234,9 @@ class ShareState:
 
     # Inspecting
 
-    def survey(self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None) -> Survey:
+    def scan_partitions(
+        self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None
+    ) -> PartitionScan:
         """Find the partitions that have work before `ends`, and whether any record is unfinished. Takes no lock."""
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
@@ -265,15 +267,15 @@ class ShareState:
             return is_finished
 
         is_finished = self._engine.read(scan)
-        return Survey(candidates, min(deadlines, default=None), is_finished)
+        return PartitionScan(candidates, min(deadlines, default=None), is_finished)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
         return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
 
-    def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, Progress]:
+    def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, SharePartitionProgress]:
         """Return the group's progress in each share partition."""
-        found: dict[SharePartitionKey, Progress] = {}
+        found: dict[SharePartitionKey, SharePartitionProgress] = {}
         now_ms = clock.boot_ms()
 
         def scan(snapshot: Snapshot) -> None:
@@ -282,7 +284,7 @@ class ShareState:
                 in_flight = partition.in_flight(now_ms, self._dead(partition))
                 waiting, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
                 start = partition.start_offset if lowest is None else min(lowest, partition.start_offset)
-                found[key] = Progress(start, in_flight, partition.unfinished(end) + waiting, end, waiting)
+                found[key] = SharePartitionProgress(start, in_flight, partition.unfinished(end) + waiting, end, waiting)
 
         self._engine.read(scan)
         for key, one in found.items():
@@ -316,7 +318,7 @@ class ShareState:
             for key in step.partitions():
                 try:
                     loaded = self._load(snapshot, key)
-                except UnknownTopicError:  # deleted, with its state; `survey` raises the error to the user
+                except UnknownTopicError:  # deleted, with its state; `scan_partitions` raises the error to the user
                     continue
                 appends += self._step(snapshot, step, key, loaded.partition)
                 self._save(key, loaded, changed, locked)
@@ -354,7 +356,7 @@ class ShareState:
         partition: SharePartition,
     ) -> list[Append]:
         now_ms = clock.boot_ms()
-        outputs = partition.step(Tick(), now_ms)
+        outputs = partition.step(ExpireLocks(), now_ms)
         if acknowledgements := step.acknowledgements.get(key):
             start = snapshot.log_start_offset(key.log_id)  # removed records are not delivered again: refuse none
             current = [one._replace(first=max(one.first, start)) for one in acknowledgements if one.last >= start]
@@ -363,7 +365,7 @@ class ShareState:
         if key in step.leaves:
             gone |= {self.owner}
         if gone:
-            outputs += partition.step(Gone(gone), now_ms)
+            outputs += partition.step(OwnersGone(gone), now_ms)
         appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
         changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
         left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
@@ -539,7 +541,7 @@ def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output])
     for output in outputs:
         match output:
             case Acquired():
-                step.taken.append(Taken(key, output))
+                step.taken.append(AcquiredRange(key, output))
             case Refused():
                 step.refused.append((key, output))
             case Archived():
@@ -579,7 +581,7 @@ def _read(snapshot: Snapshot, key: bytes) -> ShareSnapshot | None:
 def _snapshot_of(record: ShareSnapshot) -> PartitionSnapshot:
     try:
         batches = tuple(
-            Batch(one.first_offset, one.last_offset, State(one.delivery_state), one.delivery_count)
+            StoredSpan(one.first_offset, one.last_offset, RecordState(one.delivery_state), one.delivery_count)
             for one in record.state_batches
         )
     except ValueError as error:
@@ -589,7 +591,7 @@ def _snapshot_of(record: ShareSnapshot) -> PartitionSnapshot:
     return PartitionSnapshot(record.start_offset, batches)
 
 
-def _packed(locks: Sequence[Lock]) -> bytes | None:
+def _packed(locks: Sequence[AcquisitionLock]) -> bytes | None:
     if not locks:
         return None
     parts = [disk.boot_id()]
@@ -599,12 +601,12 @@ def _packed(locks: Sequence[Lock]) -> bytes | None:
     return b"".join(parts)
 
 
-def _locks_of(row: bytes | None) -> list[Lock]:
+def _locks_of(row: bytes | None) -> list[AcquisitionLock]:
     """Return the locks in a row. A damaged row counts as empty, since locks may be lost."""
     if row is None:
         return []
     is_of_this_boot = row[:_BOOT_ID_SIZE] == disk.boot_id()
-    locks: list[Lock] = []
+    locks: list[AcquisitionLock] = []
     at = _BOOT_ID_SIZE
     try:
         while at < len(row):
@@ -615,7 +617,7 @@ def _locks_of(row: bytes | None) -> list[Lock]:
             if at > len(row) or first > last:
                 return []
             # a lock from another boot has expired: time 1 lets it time out, so that its delivery counts
-            locks.append(Lock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
+            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

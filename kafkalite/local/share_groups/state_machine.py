@@ -42,11 +42,11 @@ MAX_SPANS: Final = 2000
 """At this limit, new records wait until old ones are finished. See Kafka's `group.share.partition.max.record.locks`."""
 MAX_EXCESS: Final = 50_000
 """How far filling a batch may exceed `max_records`. A client must be able to acknowledge all in one request."""
-NOBODY: Final = ""
+NO_OWNER: Final = ""
 MAX_OFFSET: Final = 2**63 - 1
 
 
-class State(IntEnum):
+class RecordState(IntEnum):
     """The state of a record, with Kafka's names and numbers. See the table above."""
 
     AVAILABLE = 0
@@ -72,27 +72,27 @@ class Trigger(StrEnum):
     """The record is in the dead letter topic, or the group has none."""
 
 
-TRANSITIONS: Final[Mapping[tuple[State, AcknowledgeType | Trigger], State]] = {
-    (State.AVAILABLE, Trigger.ACQUIRE): State.ACQUIRED,
-    (State.AVAILABLE, Trigger.EXHAUST): State.ARCHIVING,
-    (State.ACQUIRED, AcknowledgeType.ACCEPT): State.ACKNOWLEDGED,
-    (State.ACQUIRED, AcknowledgeType.RELEASE): State.AVAILABLE,
-    (State.ACQUIRED, AcknowledgeType.RETURN): State.AVAILABLE,
-    (State.ACQUIRED, AcknowledgeType.REJECT): State.ARCHIVING,
-    (State.ACQUIRED, AcknowledgeType.RENEW): State.ACQUIRED,
-    (State.ACQUIRED, AcknowledgeType.SKIP): State.ARCHIVED,
-    (State.ACQUIRED, Trigger.TIME_OUT): State.AVAILABLE,
-    (State.ACQUIRED, Trigger.ABANDON): State.AVAILABLE,
-    (State.ACQUIRED, Trigger.POSTPONE): State.ACKNOWLEDGED,
-    (State.ACKNOWLEDGED, Trigger.RESUME): State.AVAILABLE,
-    (State.ARCHIVING, Trigger.ARCHIVE): State.ARCHIVED,
+TRANSITIONS: Final[Mapping[tuple[RecordState, AcknowledgeType | Trigger], RecordState]] = {
+    (RecordState.AVAILABLE, Trigger.ACQUIRE): RecordState.ACQUIRED,
+    (RecordState.AVAILABLE, Trigger.EXHAUST): RecordState.ARCHIVING,
+    (RecordState.ACQUIRED, AcknowledgeType.ACCEPT): RecordState.ACKNOWLEDGED,
+    (RecordState.ACQUIRED, AcknowledgeType.RELEASE): RecordState.AVAILABLE,
+    (RecordState.ACQUIRED, AcknowledgeType.RETURN): RecordState.AVAILABLE,
+    (RecordState.ACQUIRED, AcknowledgeType.REJECT): RecordState.ARCHIVING,
+    (RecordState.ACQUIRED, AcknowledgeType.RENEW): RecordState.ACQUIRED,
+    (RecordState.ACQUIRED, AcknowledgeType.SKIP): RecordState.ARCHIVED,
+    (RecordState.ACQUIRED, Trigger.TIME_OUT): RecordState.AVAILABLE,
+    (RecordState.ACQUIRED, Trigger.ABANDON): RecordState.AVAILABLE,
+    (RecordState.ACQUIRED, Trigger.POSTPONE): RecordState.ACKNOWLEDGED,
+    (RecordState.ACKNOWLEDGED, Trigger.RESUME): RecordState.AVAILABLE,
+    (RecordState.ARCHIVING, Trigger.ARCHIVE): RecordState.ARCHIVED,
 }
 """The only changes of state. An owner's request that is not in this table is refused."""
 
-DONE: Final = frozenset({State.ACKNOWLEDGED, State.ARCHIVED})
+DONE: Final = frozenset({RecordState.ACKNOWLEDGED, RecordState.ARCHIVED})
 
 
-class Span(NamedTuple):
+class RecordSpan(NamedTuple):
     """Records `first` to `last` (inclusive), all in one state.
 
     `until_ms` is when an acquired record's lock expires.
@@ -100,29 +100,29 @@ class Span(NamedTuple):
 
     first: int
     last: int
-    state: State
+    state: RecordState
     delivery_count: int = 0
-    owner: str = NOBODY
+    owner: str = NO_OWNER
     until_ms: int = 0
 
 
-class Batch(NamedTuple):
+class StoredSpan(NamedTuple):
     """A span as it is stored, without locks."""
 
     first: int
     last: int
-    state: State
+    state: RecordState
     delivery_count: int
 
 
-class Snapshot(NamedTuple):
+class PartitionSnapshot(NamedTuple):
     """The durable state. Records between the batches, and after the last, are available and were never delivered."""
 
     start_offset: int
-    batches: tuple[Batch, ...] = ()
+    batches: tuple[StoredSpan, ...] = ()
 
 
-class Lock(NamedTuple):
+class AcquisitionLock(NamedTuple):
     """State that may be lost: an acquisition."""
 
     first: int
@@ -163,7 +163,7 @@ class Acknowledge:
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class OwnersGone:
     """Owners left, or their processes exited."""
 
     owners: frozenset[str]
@@ -193,11 +193,11 @@ class LogStart:
 
 
 @dataclass(frozen=True, slots=True)
-class Tick:
+class ExpireLocks:
     """Time has passed. Only deadlines are checked, as before every event."""
 
 
-Event = Acquire | Acknowledge | Gone | Archive | Resume | LogStart | Tick
+Event = Acquire | Acknowledge | OwnersGone | Archive | Resume | LogStart | ExpireLocks
 
 
 # Outputs
@@ -262,7 +262,7 @@ class SharePartition:
         self.max_delivery_count = max_delivery_count
         self.acquire_timeout_ms = acquire_timeout_ms
         self.start_offset = start_offset
-        self.spans: list[Span] = []
+        self.spans: list[RecordSpan] = []
 
     @property
     def end_offset(self) -> int:
@@ -271,19 +271,19 @@ class SharePartition:
 
     # Saving and loading
 
-    def restore(self, snapshot: Snapshot, locks: Iterable[Lock] = ()) -> None:
+    def restore(self, snapshot: PartitionSnapshot, locks: Iterable[AcquisitionLock] = ()) -> None:
         """Load a snapshot and locks. Locks count only where the snapshot says that a record is available."""
         self.start_offset = snapshot.start_offset
         self.spans = []
         for first, last, state, delivery_count in snapshot.batches:
             self._extend(first - 1)
-            self.spans.append(Span(first, last, state, delivery_count))
+            self.spans.append(RecordSpan(first, last, state, delivery_count))
         for lock in locks:
             self._extend(lock.last)
             for at, span in self._overlapping(lock.first, lock.last):
-                if span.state is State.AVAILABLE:
+                if span.state is RecordState.AVAILABLE:
                     locked = span._replace(
-                        state=State.ACQUIRED,
+                        state=RecordState.ACQUIRED,
                         delivery_count=lock.delivery_count,
                         owner=lock.owner,
                         until_ms=lock.until_ms,
@@ -291,49 +291,49 @@ class SharePartition:
                     self._put(at, locked)
         self._normalize()
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> PartitionSnapshot:
         """Return the durable state."""
-        batches: list[Batch] = []
+        batches: list[StoredSpan] = []
         for first, last, state, delivery_count, _, _ in self.spans:
-            if state is State.ACQUIRED:
-                batch = Batch(first, last, State.AVAILABLE, delivery_count - 1)
+            if state is RecordState.ACQUIRED:
+                batch = StoredSpan(first, last, RecordState.AVAILABLE, delivery_count - 1)
             else:
-                batch = Batch(first, last, state, delivery_count)
+                batch = StoredSpan(first, last, state, delivery_count)
             if batches and batches[-1][2:] == batch[2:]:
                 batches[-1] = batches[-1]._replace(last=last)
             else:
                 batches.append(batch)
-        return Snapshot(
+        return PartitionSnapshot(
             self.start_offset,
-            tuple(batch for batch in batches if batch.state is not State.AVAILABLE or batch.delivery_count),
+            tuple(batch for batch in batches if batch.state is not RecordState.AVAILABLE or batch.delivery_count),
         )
 
-    def locks(self) -> list[Lock]:
+    def locks(self) -> list[AcquisitionLock]:
         """Return the locks, which may be lost."""
         return [
-            Lock(span.first, span.last, span.delivery_count, span.owner, span.until_ms)
+            AcquisitionLock(span.first, span.last, span.delivery_count, span.owner, span.until_ms)
             for span in self.spans
-            if span.state is State.ACQUIRED
+            if span.state is RecordState.ACQUIRED
         ]
 
     # Queries
 
     def owners(self) -> set[str]:
         """Return the members that hold records."""
-        return {span.owner for span in self.spans if span.state is State.ACQUIRED}
+        return {span.owner for span in self.spans if span.state is RecordState.ACQUIRED}
 
-    def archiving(self) -> list[Span]:
+    def archiving(self) -> list[RecordSpan]:
         """Return the records that are not yet in the dead letter topic."""
-        return [span for span in self.spans if span.state is State.ARCHIVING]
+        return [span for span in self.spans if span.state is RecordState.ARCHIVING]
 
     def is_available(self, end_offset: int, now_ms: int, gone: frozenset[str] = frozenset()) -> bool:
         """Return whether an event would change anything: records can be acquired, freed or archived."""
         if self.end_offset < end_offset and self._has_room():
             return True
         return any(
-            span.state is State.ARCHIVING
-            or (span.state is State.AVAILABLE and span.first < end_offset)
-            or (span.state is State.ACQUIRED and (span.until_ms <= now_ms or span.owner in gone))
+            span.state is RecordState.ARCHIVING
+            or (span.state is RecordState.AVAILABLE and span.first < end_offset)
+            or (span.state is RecordState.ACQUIRED and (span.until_ms <= now_ms or span.owner in gone))
             for span in self.spans
         )
 
@@ -350,7 +350,9 @@ class SharePartition:
 
     def has_redelivery(self, end_offset: int) -> bool:
         """Return whether a record before `end_offset` is waiting for another delivery."""
-        return any(one.state is State.AVAILABLE and one.delivery_count and one.first < end_offset for one in self.spans)
+        return any(
+            one.state is RecordState.AVAILABLE and one.delivery_count and one.first < end_offset for one in self.spans
+        )
 
     def unfinished(self, end_offset: int) -> int:
         """Count the unfinished records before `end_offset`."""
@@ -360,7 +362,7 @@ class SharePartition:
         return max(0, end_offset - self.start_offset) - done
 
     @staticmethod
-    def _is_done(span: Span, end_offset: int) -> bool:
+    def _is_done(span: RecordSpan, end_offset: int) -> bool:
         return span.state in DONE and span.first < end_offset
 
     def in_flight(self, now_ms: int, gone: frozenset[str] = frozenset()) -> int:
@@ -368,7 +370,7 @@ class SharePartition:
         return sum(
             span.last + 1 - span.first
             for span in self.spans
-            if span.state is State.ACQUIRED and span.until_ms > now_ms and span.owner not in gone
+            if span.state is RecordState.ACQUIRED and span.until_ms > now_ms and span.owner not in gone
         )
 
     def next_deadline(self) -> int | None:
@@ -395,11 +397,11 @@ class SharePartition:
         for before, span in zip([None, *self.spans], self.spans, strict=False):
             if span.first != expected or span.last < span.first:
                 problems.append(f"{span} does not start at {expected}, or has no records")
-            if (span.state is State.ACQUIRED) != bool(span.owner):
+            if (span.state is RecordState.ACQUIRED) != bool(span.owner):
                 problems.append(f"{span} has an owner and is not acquired, or the reverse")
-            if (span.state is State.ACQUIRED) != bool(span.until_ms):
+            if (span.state is RecordState.ACQUIRED) != bool(span.until_ms):
                 problems.append(f"{span} has an invalid deadline")
-            if span.state is State.ACQUIRED and not span.delivery_count:
+            if span.state is RecordState.ACQUIRED and not span.delivery_count:
                 problems.append(f"{span} is acquired and was never delivered")
             if before is not None and before[2:] == span[2:]:
                 problems.append(f"{before} and {span} are not merged")
@@ -426,7 +428,7 @@ class SharePartition:
                 return self._acquire(event, now_ms)
             case Acknowledge():
                 return self._acknowledge_all(event, now_ms) if event.is_atomic else self._acknowledge(event, now_ms)
-            case Gone():
+            case OwnersGone():
                 return self._gone(event)
             case Archive():
                 return self._archive(event)
@@ -434,7 +436,7 @@ class SharePartition:
                 return self._resume(event)
             case LogStart():
                 return self._log_start(event)
-            case Tick():
+            case ExpireLocks():
                 return []
 
     def _expire(self, now_ms: int) -> list[Output]:
@@ -449,20 +451,20 @@ class SharePartition:
     def _exhaust(self) -> None:
         limit = self.max_delivery_count
         for at, span in enumerate(self.spans):
-            if span.state is State.AVAILABLE and span.delivery_count >= limit:
+            if span.state is RecordState.AVAILABLE and span.delivery_count >= limit:
                 self.spans[at] = _after(span, Trigger.EXHAUST)
 
     def max_shared_deliveries(self, *, is_client: bool) -> int:
         """Return how often a record is delivered together with any others."""
         return max(2, (self.max_delivery_count + 1) // 2) if is_client else 1
 
-    def _alone(self, span: Span, event: Acquire) -> int:
+    def _isolated_count(self, span: RecordSpan, event: Acquire) -> int:
         """Return how many records of a span are acquired without any others, or 0 if it need not be isolated.
 
         For a Kafka client, each further delivery halves the size of the record batches that contain the span.
         """
         excess = span.delivery_count + 1 - self.max_shared_deliveries(is_client=event.is_client)
-        if span.state is not State.AVAILABLE or excess <= 0:
+        if span.state is not RecordState.AVAILABLE or excess <= 0:
             return 0
         if span.delivery_count + 1 >= self.max_delivery_count or not event.is_client:
             return 1
@@ -479,10 +481,10 @@ class SharePartition:
         for span in list(self.spans):
             if span.first >= end:
                 break
-            alone = self._alone(span, event)
+            alone = self._isolated_count(span, event)
             if alone and (outputs or event.is_fresh):
                 break
-            if span.state is not State.AVAILABLE:
+            if span.state is not RecordState.AVAILABLE:
                 continue
             if 0 < left <= span.last - span.first + 1:
                 limit = span.first + left - 1
@@ -513,7 +515,7 @@ class SharePartition:
         outputs: list[Output] = []
         for one in event.acknowledgements:
             expected = one.first
-            owner, until_ms = NOBODY, 0
+            owner, until_ms = NO_OWNER, 0
             if one.type is AcknowledgeType.RENEW:
                 owner, until_ms = event.owner, now_ms + self.acquire_timeout_ms
             for at, span in self._overlapping(one.first, one.last):
@@ -533,16 +535,16 @@ class SharePartition:
                     continue
                 changed = _after(span, one.type, owner, until_ms)
                 self._put(at, changed)
-                if changed.state is State.AVAILABLE:
+                if changed.state is RecordState.AVAILABLE:
                     outputs.append(Freed(span.first, span.last, one.type))
             if expected <= one.last:
                 outputs.append(Refused(expected, one.last, one.type))
         return outputs
 
-    def _gone(self, event: Gone) -> list[Output]:
+    def _gone(self, event: OwnersGone) -> list[Output]:
         outputs: list[Output] = []
         for at, span in enumerate(self.spans):
-            if span.state is State.ACQUIRED and span.owner in event.owners:
+            if span.state is RecordState.ACQUIRED and span.owner in event.owners:
                 self.spans[at] = _after(span, Trigger.ABANDON)
                 outputs.append(Freed(span.first, span.last, Trigger.ABANDON))
         return outputs
@@ -551,17 +553,17 @@ class SharePartition:
         outputs: list[Output] = []
         for first, last in event.spans:
             for at, span in self._overlapping(first, last):
-                if span.state is State.ARCHIVING:
+                if span.state is RecordState.ARCHIVING:
                     self._put(at, _after(span, Trigger.ARCHIVE))
                     outputs.append(Archived(span.first, span.last, span.delivery_count))
         return outputs
 
     def _resume(self, event: Resume) -> list[Output]:
         if event.first < self.start_offset:
-            self.spans.insert(0, Span(event.first, self.start_offset - 1, State.ACKNOWLEDGED))
+            self.spans.insert(0, RecordSpan(event.first, self.start_offset - 1, RecordState.ACKNOWLEDGED))
             self.start_offset = event.first
         for at, span in self._overlapping(event.first, event.last):
-            if span.state is State.ACKNOWLEDGED:
+            if span.state is RecordState.ACKNOWLEDGED:
                 self._put(at, _after(span, Trigger.RESUME)._replace(delivery_count=event.delivery_count))
         return []
 
@@ -578,9 +580,9 @@ class SharePartition:
     def _extend(self, last: int) -> None:
         """Extend the window to `last`, with records that were never delivered."""
         if last >= self.end_offset:
-            self.spans.append(Span(self.end_offset, last, State.AVAILABLE))
+            self.spans.append(RecordSpan(self.end_offset, last, RecordState.AVAILABLE))
 
-    def _overlapping(self, first: int, last: int) -> Iterator[tuple[int, Span]]:
+    def _overlapping(self, first: int, last: int) -> Iterator[tuple[int, RecordSpan]]:
         """Yield the parts of spans in [first, last], with their spans' indexes. The caller may `_put` a part."""
         at = max(0, bisect_right(self.spans, (first, MAX_OFFSET)) - 1)
         while at < len(self.spans) and self.spans[at].first <= last:
@@ -592,7 +594,7 @@ class SharePartition:
                 at += len(self.spans) - count  # `_put` has split the span
             at += 1
 
-    def _put(self, at: int, part: Span) -> None:
+    def _put(self, at: int, part: RecordSpan) -> None:
         """Replace the part of the span at `at` that `part` covers."""
         span = self.spans[at]
         pieces = [part]
@@ -604,12 +606,12 @@ class SharePartition:
 
     def _normalize(self) -> None:
         """Merge equal neighbors. Drop finished spans at the start, and undelivered ones at the end."""
-        joined: list[Span] = []
+        joined: list[RecordSpan] = []
         for span in self.spans:
             if joined and joined[-1][2:] == span[2:]:
                 joined[-1] = joined[-1]._replace(last=span.last)
             elif joined and span.state in DONE and joined[-1].state in DONE:
-                joined[-1] = Span(joined[-1].first, span.last, State.ACKNOWLEDGED)
+                joined[-1] = RecordSpan(joined[-1].first, span.last, RecordState.ACKNOWLEDGED)
             elif joined or span.state not in DONE:
                 joined.append(span)
             else:
@@ -619,12 +621,12 @@ class SharePartition:
         self.spans = joined
 
 
-def _is_fresh(span: Span) -> bool:
-    return span.state is State.AVAILABLE and not span.delivery_count
+def _is_fresh(span: RecordSpan) -> bool:
+    return span.state is RecordState.AVAILABLE and not span.delivery_count
 
 
-def _after(span: Span, cause: AcknowledgeType | Trigger, owner: str = NOBODY, until_ms: int = 0) -> Span:
+def _after(span: RecordSpan, cause: AcknowledgeType | Trigger, owner: str = NO_OWNER, until_ms: int = 0) -> RecordSpan:
     """Return a span after an event, according to `TRANSITIONS`."""
     state = TRANSITIONS[span.state, cause]
     count = span.delivery_count + (cause is Trigger.ACQUIRE) - (cause is AcknowledgeType.RETURN)
-    return Span(span.first, span.last, state, 0 if state in DONE else count, owner, until_ms)
+    return RecordSpan(span.first, span.last, state, 0 if state in DONE else count, owner, until_ms)

@@ -13,7 +13,7 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError, TransactionStateError
 from kafkalite.local.groups.consumer import LocalMember
 from kafkalite.local.transactions.offsets import sent_offset_records
-from kafkalite.local.transactions.transactional_id import Identity
+from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
@@ -24,11 +24,11 @@ from kafkalite.storage.snapshot import Snapshot
 class TransactionCommit:
     """One attempt to commit a transaction."""
 
-    def __init__(self, engine: Engine, commit: Commit, identity: Identity | None, max_block: float) -> None:
+    def __init__(self, engine: Engine, commit: Commit, identity: TransactionalIdClaim | None, max_block: float) -> None:
         self._engine = engine
         self._commit = commit
         self._appends = list(commit.appends)
-        self._identity = identity
+        self._id_claim = identity
         self._max_block = max_block
         self._is_withdrawn = False
 
@@ -75,8 +75,8 @@ class TransactionCommit:
         found = list(delayed.schedule(self._engine, snapshot, self._appends, replicas=1))
         if records:
             found.append(Append(OFFSETS_LOG, internal_logs.batch_of(records)))
-        if self._identity is not None:
-            found += self._identity.committed(snapshot)
+        if self._id_claim is not None:
+            found += self._id_claim.committed(snapshot)
         return found
 
     def _withdraw(self, failure: BaseException) -> bool:

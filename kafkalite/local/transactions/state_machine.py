@@ -51,7 +51,7 @@ Offsets = Mapping[str, Mapping[TopicPartition, "Committed"]]
 """Offsets to commit with a transaction, by group. A group may have none yet."""
 
 
-class State(IntEnum):
+class TransactionalIdState(IntEnum):
     """The state of a transactional id, with Kafka's numbers."""
 
     EMPTY = 0
@@ -126,23 +126,29 @@ class Expire:
 
 Event = Claim | Add | Whole | End | Expire
 
-_IDLE: Final = (State.EMPTY, State.COMPLETE_COMMIT, State.COMPLETE_ABORT)
+_IDLE: Final = (TransactionalIdState.EMPTY, TransactionalIdState.COMPLETE_COMMIT, TransactionalIdState.COMPLETE_ABORT)
 
-TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {
-    **{(state, Claim): frozenset({State.EMPTY}) for state in State},
-    **{(state, Add): frozenset({State.ONGOING}) for state in State},
-    **{(state, Whole): frozenset({State.COMPLETE_COMMIT}) for state in _IDLE},
+TRANSITIONS: Final[Mapping[tuple[TransactionalIdState, type[Event]], frozenset[TransactionalIdState]]] = {
+    **{(state, Claim): frozenset({TransactionalIdState.EMPTY}) for state in TransactionalIdState},
+    **{(state, Add): frozenset({TransactionalIdState.ONGOING}) for state in TransactionalIdState},
+    **{(state, Whole): frozenset({TransactionalIdState.COMPLETE_COMMIT}) for state in _IDLE},
     **{(state, Expire): frozenset({state}) for state in _IDLE},
-    (State.ONGOING, Expire): frozenset({State.ONGOING, State.COMPLETE_ABORT}),
-    (State.EMPTY, End): frozenset({State.COMPLETE_ABORT}),
-    (State.ONGOING, End): frozenset({State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
-    (State.COMPLETE_COMMIT, End): frozenset({State.COMPLETE_COMMIT, State.COMPLETE_ABORT}),
-    (State.COMPLETE_ABORT, End): frozenset({State.COMPLETE_ABORT}),
+    (TransactionalIdState.ONGOING, Expire): frozenset(
+        {TransactionalIdState.ONGOING, TransactionalIdState.COMPLETE_ABORT}
+    ),
+    (TransactionalIdState.EMPTY, End): frozenset({TransactionalIdState.COMPLETE_ABORT}),
+    (TransactionalIdState.ONGOING, End): frozenset(
+        {TransactionalIdState.COMPLETE_COMMIT, TransactionalIdState.COMPLETE_ABORT}
+    ),
+    (TransactionalIdState.COMPLETE_COMMIT, End): frozenset(
+        {TransactionalIdState.COMPLETE_COMMIT, TransactionalIdState.COMPLETE_ABORT}
+    ),
+    (TransactionalIdState.COMPLETE_ABORT, End): frozenset({TransactionalIdState.COMPLETE_ABORT}),
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class EndedTransaction:
     """The partitions to mark in the same commit, and the offsets to commit.
 
     `epoch` is the transaction's own. With `fences`, the markers get the next one.
@@ -168,7 +174,7 @@ class TransactionalId:
     name: str
     producer_id: int = -1
     epoch: int = -1
-    state: State = State.EMPTY
+    state: TransactionalIdState = TransactionalIdState.EMPTY
     timeout_ms: int = 0
     updated_ms: int = NO_TIMESTAMP
     started_ms: int = NO_TIMESTAMP
@@ -180,37 +186,37 @@ class TransactionalId:
     def is_repeated_by(self, producer_id: int, epoch: int) -> bool:
         """Return whether a request is a retry from this producer, which has not learned its current epoch."""
         before = (self.producer_id, self.epoch - 1) if self.epoch else (self.previous_producer_id, LAST_EPOCH)
-        return self.is_renewed and self.state is not State.ONGOING and (producer_id, epoch) == before
+        return self.is_renewed and self.state is not TransactionalIdState.ONGOING and (producer_id, epoch) == before
 
     def next_deadline(self) -> int | None:
         """Return when `Expire` would abort the transaction, or None if none is open."""
-        return self.started_ms + self.timeout_ms if self.state is State.ONGOING else None
+        return self.started_ms + self.timeout_ms if self.state is TransactionalIdState.ONGOING else None
 
     def check(self) -> None:
         """Assert the invariants."""
         assert 0 <= self.epoch <= LAST_EPOCH + 1, self
-        assert self.state is State.ONGOING or not (self.partitions or self.offsets), self
-        assert self.state is not State.ONGOING or self.started_ms != NO_TIMESTAMP, self
+        assert self.state is TransactionalIdState.ONGOING or not (self.partitions or self.offsets), self
+        assert self.state is not TransactionalIdState.ONGOING or self.started_ms != NO_TIMESTAMP, self
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class TransactionStep:
     """The id after an event, and the partitions to mark."""
 
     after: TransactionalId
-    ended: Ended | None = None
+    ended: EndedTransaction | None = None
 
 
-def step(before: TransactionalId, event: Event) -> Step:
+def step(before: TransactionalId, event: Event) -> TransactionStep:
     """Apply an event.
 
     Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, without changing anything.
     """
     is_new_end = isinstance(event, End) and event.next_producer_id != NO_PRODUCER
     if isinstance(event, End) and is_new_end and before.is_repeated_by(event.producer_id, event.epoch):
-        if before.state is _verdict(event):
-            return Step(before)
-        if before.state is State.COMPLETE_COMMIT:
+        if before.state is _final_state(event):
+            return TransactionStep(before)
+        if before.state is TransactionalIdState.COMPLETE_COMMIT:
             raise _invalid_transition(before, event)
     if isinstance(event, Whole) and _was_forgotten(before, event):
         before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
@@ -227,9 +233,9 @@ def step(before: TransactionalId, event: Event) -> Step:
         case Claim():
             done = _claim(before, event)
         case Add():
-            done = Step(_added(before, event))
+            done = TransactionStep(_added(before, event))
         case Whole():
-            done = Step(_completed(before, State.COMPLETE_COMMIT, event.now_ms))
+            done = TransactionStep(_completed(before, TransactionalIdState.COMPLETE_COMMIT, event.now_ms))
         case End():
             done = _end(before, event)
         case Expire():
@@ -266,16 +272,24 @@ def _invalid_transition(before: TransactionalId, event: Event) -> TransactionSta
     )
 
 
-def _claim(before: TransactionalId, event: Claim) -> Step:
+def _claim(before: TransactionalId, event: Claim) -> TransactionStep:
     claimed = event.claimed if before.producer_id != NO_PRODUCER else None  # a forgotten id is free
-    after = replace(_completed(before, State.EMPTY, event.now_ms), timeout_ms=event.timeout_ms, started_ms=NO_TIMESTAMP)
+    after = replace(
+        _completed(before, TransactionalIdState.EMPTY, event.now_ms),
+        timeout_ms=event.timeout_ms,
+        started_ms=NO_TIMESTAMP,
+    )
     if claimed is not None:
         if before.is_repeated_by(*claimed):
-            return Step(before if before.state is State.EMPTY else replace(after, is_renewed=True))
+            return TransactionStep(
+                before if before.state is TransactionalIdState.EMPTY else replace(after, is_renewed=True)
+            )
         refuse_fenced(before, *claimed)
-    elif before.state is State.ONGOING:  # the markers take an epoch of their own
+    elif before.state is TransactionalIdState.ONGOING:  # the markers take an epoch of their own
         after = replace(after, epoch=_fencing_epoch(before))
-    return Step(replace(_renewed(after, event.producer_id), is_renewed=claimed is not None), _fencing(before))
+    return TransactionStep(
+        replace(_renewed(after, event.producer_id), is_renewed=claimed is not None), _fencing(before)
+    )
 
 
 def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
@@ -285,12 +299,14 @@ def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
     return replace(before, producer_id=producer_id, epoch=0, previous_producer_id=before.producer_id, is_renewed=True)
 
 
-def _fencing(before: TransactionalId) -> Ended | None:
+def _fencing(before: TransactionalId) -> EndedTransaction | None:
     """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
-    if before.state is not State.ONGOING:
+    if before.state is not TransactionalIdState.ONGOING:
         return None
     fences = _fencing_epoch(before) > before.epoch  # earlier versions could begin a transaction in the last epoch
-    return Ended(before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=fences)
+    return EndedTransaction(
+        before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=fences
+    )
 
 
 def _fencing_epoch(before: TransactionalId) -> int:
@@ -298,11 +314,11 @@ def _fencing_epoch(before: TransactionalId) -> int:
 
 
 def _added(before: TransactionalId, event: Add) -> TransactionalId:
-    is_first = before.state is not State.ONGOING
+    is_first = before.state is not TransactionalIdState.ONGOING
     offsets = {group: {**before.offsets.get(group, {}), **added} for group, added in event.offsets.items()}
     return replace(
         before,
-        state=State.ONGOING,
+        state=TransactionalIdState.ONGOING,
         started_ms=event.now_ms if is_first else before.started_ms,
         updated_ms=event.now_ms,
         partitions={**event.partitions, **before.partitions},
@@ -310,35 +326,37 @@ def _added(before: TransactionalId, event: Add) -> TransactionalId:
     )
 
 
-def _completed(before: TransactionalId, state: State, now_ms: int) -> TransactionalId:
-    started_ms = before.started_ms if before.state is State.ONGOING else now_ms
+def _completed(before: TransactionalId, state: TransactionalIdState, now_ms: int) -> TransactionalId:
+    started_ms = before.started_ms if before.state is TransactionalIdState.ONGOING else now_ms
     return replace(
         before, state=state, updated_ms=now_ms, started_ms=started_ms, partitions={}, offsets={}, is_renewed=False
     )
 
 
-def _verdict(event: End) -> State:
-    return State.COMPLETE_COMMIT if event.is_commit else State.COMPLETE_ABORT
+def _final_state(event: End) -> TransactionalIdState:
+    return TransactionalIdState.COMPLETE_COMMIT if event.is_commit else TransactionalIdState.COMPLETE_ABORT
 
 
-def _end(before: TransactionalId, event: End) -> Step:
-    verdict, gets_epoch = _verdict(event), event.next_producer_id != NO_PRODUCER
-    if before.state is verdict and not gets_epoch:
-        return Step(before)  # repeated
-    if before.state is not State.ONGOING and (event.is_commit or not gets_epoch):
+def _end(before: TransactionalId, event: End) -> TransactionStep:
+    final_state, gets_epoch = _final_state(event), event.next_producer_id != NO_PRODUCER
+    if before.state is final_state and not gets_epoch:
+        return TransactionStep(before)  # repeated
+    if before.state is not TransactionalIdState.ONGOING and (event.is_commit or not gets_epoch):
         raise _invalid_transition(before, event)
-    after = _completed(before, verdict, event.now_ms)
+    after = _completed(before, final_state, event.now_ms)
     if gets_epoch:
         after = _renewed(after, event.next_producer_id)
-    if before.state is not State.ONGOING:
-        return Step(after)
-    ended = Ended(before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit, gets_epoch)
-    return Step(after, ended)
+    if before.state is not TransactionalIdState.ONGOING:
+        return TransactionStep(after)
+    ended = EndedTransaction(
+        before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit, gets_epoch
+    )
+    return TransactionStep(after, ended)
 
 
-def _expire(before: TransactionalId, event: Expire) -> Step:
+def _expire(before: TransactionalId, event: Expire) -> TransactionStep:
     deadline = before.next_deadline()
     if deadline is None or (event.now_ms < deadline and not event.is_forced):
-        return Step(before)
-    after = replace(_completed(before, State.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
-    return Step(replace(after, is_renewed=before.epoch < LAST_EPOCH), _fencing(before))
+        return TransactionStep(before)
+    after = replace(_completed(before, TransactionalIdState.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
+    return TransactionStep(replace(after, is_renewed=before.epoch < LAST_EPOCH), _fencing(before))

@@ -18,9 +18,16 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.codec.internal_records import TransactionLog, TransactionOffset, decode
 from kafkalite.formats.records import control
-from kafkalite.local.groups.group_log import Committed, TopicLookup, living_group, offset_records
+from kafkalite.local.groups.group_log import Committed, TopicLookup, load_live_group, offset_records
 from kafkalite.local.transactions import state_machine as core
-from kafkalite.local.transactions.state_machine import Ended, Event, Expire, Offsets, State, TransactionalId
+from kafkalite.local.transactions.state_machine import (
+    EndedTransaction,
+    Event,
+    Expire,
+    Offsets,
+    TransactionalId,
+    TransactionalIdState,
+)
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
@@ -47,7 +54,7 @@ def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[T
     return done.after, appends
 
 
-def _outcome(engine: Engine, snapshot: Snapshot, ended: Ended, now_ms: int) -> list[Append]:
+def _outcome(engine: Engine, snapshot: Snapshot, ended: EndedTransaction, now_ms: int) -> list[Append]:
     """Return a transaction's markers, and its offsets if it is committed. Deleted partitions are omitted."""
     topics = TopicLookup(snapshot)
     marker = control.encode(
@@ -79,7 +86,7 @@ def _refuse_embedded(
 
     That member started at the group's old offset, whereas a Kafka client waits for the transaction to end.
     """
-    group, _ = living_group(engine, snapshot, group_id)
+    group, _ = load_live_group(engine, snapshot, group_id)
     owned = {log_id for one in group.members.values() if not one.is_client for log_id in one.owned}
     for name, number in topic_partitions:
         topic = topics.named(name)
@@ -125,7 +132,7 @@ def read(snapshot: Snapshot, name: str) -> TransactionalId:
 def decoded(key: bytes, value: bytes) -> TransactionalId:
     """Decode a record for the state machine."""
     record = decode(TRANSACTION_LOG, key, value)
-    if not isinstance(record, TransactionLog) or record.status not in set(State):
+    if not isinstance(record, TransactionLog) or record.status not in set(TransactionalIdState):
         raise CorruptRecordError(
             f"the state of a transactional id was not written by this version: {record}; end its transaction with the "
             "version that began it"
@@ -134,7 +141,7 @@ def decoded(key: bytes, value: bytes) -> TransactionalId:
         TopicPartition(name, number) for name, numbers in (record.partitions or {}).items() for number in numbers
     ]
     return TransactionalId(
-        record.transactional_id, record.producer_id, record.producer_epoch, State(record.status),
+        record.transactional_id, record.producer_id, record.producer_epoch, TransactionalIdState(record.status),
         record.transaction_timeout_ms, record.last_update_timestamp_ms,
         max(record.start_timestamp_ms, record.ended_start_timestamp_ms),
         dict(zip(topic_partitions, record.begins, strict=True)), _offsets(record), record.previous_producer_id,
@@ -152,7 +159,7 @@ def _offsets(record: TransactionLog) -> Offsets:
 
 
 def _record(state: TransactionalId) -> internal_logs.KeyedRecord:
-    topic_partitions, is_open = sorted(state.partitions), state.state is State.ONGOING
+    topic_partitions, is_open = sorted(state.partitions), state.state is TransactionalIdState.ONGOING
     record = TransactionLog(
         transactional_id=state.name,
         producer_id=state.producer_id,

@@ -17,7 +17,7 @@ TIMEOUT_MS: Final = 60_000
 """Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
 
 
-class Identity:
+class TransactionalIdClaim:
     """A store handle's claim of a transactional id. A forked child is another handle, and must claim the id again."""
 
     def __init__(self, engine: Engine, name: str) -> None:
@@ -64,9 +64,9 @@ class Identity:
         return step(self._engine, snapshot, self.name, event)[1]
 
 
-def identity_of(engine: Engine, name: str, known: dict[str, Identity]) -> Identity:
+def claim_of(engine: Engine, name: str, known: dict[str, TransactionalIdClaim]) -> TransactionalIdClaim:
     """Return the known identity with this name, or a new one if there is none or it was fenced."""
     found = known.get(name)
     if found is None or found.is_fenced():
-        found = known[name] = Identity(engine, name)
+        found = known[name] = TransactionalIdClaim(engine, name)
     return found

@@ -63,7 +63,7 @@ class KafkaAdmin:
         return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
 
     def brokers(self) -> list[BrokerInfo]:
-        found = self._cluster.retried(self._cluster.metadata)
+        found = self._cluster.with_retries(self._cluster.metadata)
         partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
         leaders = Counter(one.leader for one in partitions)
         replicas = Counter(node for one in partitions for node in one.replicas)
@@ -103,12 +103,12 @@ class KafkaAdmin:
         names = group_ids or sorted(known)
         if not names:
             return []
-        found = cluster.ask("describing groups", "describe_consumer_groups", list(set(names)))
+        found = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
         return [_info(cluster, self._topics, found[name], self._metadata_of) for name in names]
 
     def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
         """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
-        known = self._cluster.retried(lambda seconds: _names(self._cluster, seconds))
+        known = self._cluster.with_retries(lambda seconds: _names(self._cluster, seconds))
         for group_id in group_ids:
             if group_id not in known:
                 raise group_not_found(group_id)
@@ -122,7 +122,7 @@ class KafkaAdmin:
         wanted = ConsumerGroupTopicPartitions(group_id, topic_partitions)
         what = f"altering offsets of group {group_id!r}"
         try:
-            (found,) = self._cluster.ask(what, "alter_consumer_group_offsets", [wanted]).values()
+            (found,) = self._cluster.request(what, "alter_consumer_group_offsets", [wanted]).values()
         except FencedMemberError as error:  # Kafka's error code for this case
             raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
         for result in found.topic_partitions:
@@ -134,7 +134,7 @@ class KafkaAdmin:
 
     def group_settings(self, group_id: str) -> dict[str, Any]:
         resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id)
-        (entries,) = self._cluster.ask(f"settings of group {group_id!r}", "describe_configs", [resource]).values()
+        (entries,) = self._cluster.request(f"settings of group {group_id!r}", "describe_configs", [resource]).values()
         source = kafka.ConfigSource.GROUP_CONFIG.value
         return known_settings("group_config", {one.name: one.value for one in entries.values() if one.source == source})
 
@@ -147,7 +147,7 @@ class KafkaAdmin:
             for name, value in changes.items()
         ]  # fmt: skip
         resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id, incremental_configs=entries)
-        self._cluster.ask(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
+        self._cluster.request(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
 
         def is_visible() -> bool:
             found = self.group_settings(group_id)
@@ -164,12 +164,12 @@ class KafkaAdmin:
             nonlocal attempts
             attempts += 1
             try:
-                self._cluster.ask_once(what, "delete_consumer_groups", [group_id], request_timeout=seconds)
+                self._cluster.request_once(what, "delete_consumer_groups", [group_id], request_timeout=seconds)
             except GroupNotFoundError:
                 if attempts == 1:  # otherwise an attempt that timed out may have deleted it
                     raise
 
-        self._cluster.retried(delete)
+        self._cluster.with_retries(delete)
 
     def renew_members(self, member_ids: Collection[str]) -> None:
         """The client library sends heartbeats from a thread that does not need the interpreter."""
@@ -203,7 +203,7 @@ class KafkaAdmin:
     def _alter_user(self, name: str, changes: Sequence[object]) -> None:
         """Send one change per request to Kafka, but all together to kafkalite, which may then close the connection."""
         for some in [changes] if self._cluster.is_kafkalite else [[change] for change in changes]:
-            self._cluster.ask_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
+            self._cluster.request_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
 
     # ACLs
 
@@ -216,13 +216,13 @@ class KafkaAdmin:
 
     def add_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
-            self._cluster.ask("adding ACLs", "create_acls", [kafka.AclBinding(*_fields(acl)) for acl in set(acls)])
+            self._cluster.request("adding ACLs", "create_acls", [kafka.AclBinding(*_fields(acl)) for acl in set(acls)])
             self._cluster.await_change(lambda: set(acls) <= set(self.acls()), "the ACLs")
 
     def delete_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
             wanted = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
-            self._cluster.ask("deleting ACLs", "delete_acls", wanted)
+            self._cluster.request("deleting ACLs", "delete_acls", wanted)
             self._cluster.await_change(lambda: set(acls).isdisjoint(self.acls()), "the ACLs")
 
     def clear_acls(self) -> None:
@@ -262,7 +262,7 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
     members = tuple(_member(one) for one in group.members)
     owners = {tuple(topic_partition): one.member_id for one in members for topic_partition in one.partitions}
     request = [ConsumerGroupTopicPartitions(group.group_id)]
-    (found,) = cluster.ask(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
+    (found,) = cluster.request(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
     committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
     metadata = metadata_of(group.group_id) if committed else {}
     offsets = {

@@ -162,7 +162,7 @@ class KafkaCluster:
         self.is_open = False
         self._admins.clear()
 
-    def reach(self) -> None:
+    def connect(self) -> None:
         """Wait for the first response. Raises `KafkaTimeoutError` or `AuthenticationError`."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
         future = self._first_response(Deadline(seconds))
@@ -218,17 +218,19 @@ class KafkaCluster:
         """Wait for the results of a request that must not be repeated."""
         return [self.outcome(future, what) for future in futures.values()]
 
-    def ask(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
+    def request(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Call an idempotent method of `admin` with retries, and return its results by key."""
-        return self.retried(lambda seconds: self.ask_once(what, method, *arguments, request_timeout=seconds, **options))
+        return self.with_retries(
+            lambda seconds: self.request_once(what, method, *arguments, request_timeout=seconds, **options)
+        )
 
-    def ask_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
-        """Like `ask`, without retries."""
+    def request_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
+        """Like `request`, without retries."""
         admin = self.admin  # held until all responses arrive
         futures = getattr(admin, method)(*arguments, **options)
         return {key: self.outcome(future, what) for key, future in futures.items()}
 
-    def retried(self, attempt: Callable[[float], T]) -> T:
+    def with_retries(self, attempt: Callable[[float], T]) -> T:
         """Call `attempt` with increasing timeouts. The library would keep waiting for a broker that is gone."""
         started = clock.monotonic()
 
@@ -256,7 +258,7 @@ class KafkaCluster:
             admin = self.admin  # held until the response arrives
             return self.outcome(admin.describe_cluster(request_timeout=seconds), "describing the cluster")
 
-        return [node.id for node in self.retried(describe).nodes]
+        return [node.id for node in self.with_retries(describe).nodes]
 
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
@@ -274,7 +276,7 @@ class KafkaCluster:
 
     def refuse_replaced(self, topic: TopicState) -> None:
         """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""
-        found = self.ask(f"topic {topic.name!r}", "describe_topics", TopicCollection([topic.name]))[topic.name]
+        found = self.request(f"topic {topic.name!r}", "describe_topics", TopicCollection([topic.name]))[topic.name]
         if topic_id_of(found) != topic.topic_id:
             raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again while it was read")
 

@@ -41,7 +41,7 @@ from kafkalite.remote.kafka.reader import (
     GROWTH_SECONDS,
     PartitionKey,
     fetched,
-    is_identity_due,
+    is_id_check_due,
     partition_key_of,
     refuse_replaced,
     run_of,
@@ -72,7 +72,7 @@ class KafkaMember:
 
     def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
         """`writer` commits explicit offsets on a kafkalite server: atomically, and with their exact metadata."""
-        group_id, subscription, settings = config[:3]
+        group_id, subscription, settings = config.group_id, config.subscription, config.settings
         protocol_settings = _protocol_settings(cluster, settings)
         self._writer = writer
         self.group_id = group_id
@@ -89,7 +89,7 @@ class KafkaMember:
         self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
         self.positions: dict[PartitionKey, int] = {}
         self.paused: set[PartitionKey] = set()
-        self.sought: dict[PartitionKey, int] = {}
+        self.seek_offsets: dict[PartitionKey, int] = {}
         self._moving: set[PartitionKey] = set()
         """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
         self._committed: dict[PartitionKey, int] = {}
@@ -115,7 +115,7 @@ class KafkaMember:
         self.epoch = 0
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
-        self._identified: float | None = None
+        self._ids_checked_at: float | None = None
         self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
@@ -191,9 +191,9 @@ class KafkaMember:
                     f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
                     "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
-            starts[key] = self.sought[key] = first
+            starts[key] = self.seek_offsets[key] = first
             if self._reset == "latest" and key in self._original:  # all records of an added partition are new
-                starts[key] = self.sought[key] = self._latest_starts[key] = end
+                starts[key] = self.seek_offsets[key] = self._latest_starts[key] = end
                 self._next_commit = Deadline(0)
         return starts
 
@@ -219,7 +219,7 @@ class KafkaMember:
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
         for key in keys:
-            for table in (self.owned, self.positions, self.sought, self._committed, self._ends, self._delivered):
+            for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._latest_starts.pop(key, None)
         self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
@@ -261,7 +261,7 @@ class KafkaMember:
                         raise
                 elif not is_record:
                     self._handle_events(key, list(found))
-        if messages and is_identity_due(self._cluster, self._identified):
+        if messages and is_id_check_due(self._cluster, self._ids_checked_at):
             end = client_code("PARTITION_EOF")  # other errors may mean that the cluster is unreachable
             names = {one.topic() for one in messages if one.error() is None or one.error().code() == end}
             self._restart_replaced(names & self._topics.keys())
@@ -278,7 +278,7 @@ class KafkaMember:
             except UnknownTopicError:
                 with suppress(UnknownTopicError):  # only deleted
                     self._restart(self._catalog.get(name))
-            self._identified = clock.monotonic()
+            self._ids_checked_at = clock.monotonic()
 
     def _restart(self, topic: TopicState) -> None:
         numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
@@ -288,7 +288,7 @@ class KafkaMember:
             self._delivered.pop(key, None)
             self._go_to(key, first)
             self._latest_starts.pop(key, None)
-            self.sought[key] = self._committed[key] = first
+            self.seek_offsets[key] = self._committed[key] = first
         self._topics[topic.name] = topic
         if self._end_ids.get(topic.name) != topic.topic_id:
             self._end_ids.pop(topic.name, None)
@@ -356,7 +356,7 @@ class KafkaMember:
             self._has_tried = False
             self.commit_confirmed()
             return False
-        is_starting = not self._first_fetch.passed() and not self._has_heard_of_all()
+        is_starting = not self._first_fetch.passed() and not self._has_fetched_all()
         if deadline.passed() and self._has_tried and not is_starting:
             self._has_tried = False
             self._auto_commit()
@@ -367,7 +367,7 @@ class KafkaMember:
             self._config.wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
-    def _has_heard_of_all(self) -> bool:
+    def _has_fetched_all(self) -> bool:
         """Return whether every partition that is not paused has sent records or its end."""
         return self.owned.keys() <= self._ends.keys() | self._delivered.keys() | self.paused
 
@@ -438,7 +438,7 @@ class KafkaMember:
 
     def seek(self, partition: PartitionKey, offset: int) -> None:
         self._go_to(partition, offset)
-        self.sought[partition] = offset
+        self.seek_offsets[partition] = offset
         self._committed.pop(partition, None)
         if self._commits:
             with suppress(FencedMemberError):  # already reassigned
@@ -448,10 +448,10 @@ class KafkaMember:
         """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
 
     def rewind(self, timeout: float) -> None:
-        found = self._committed_offsets(self.positions.keys() - self.sought.keys(), max(timeout, MIN_TIMEOUT))
+        found = self._committed_offsets(self.positions.keys() - self.seek_offsets.keys(), max(timeout, MIN_TIMEOUT))
         self.record_commit({(one.topic, one.partition): one.offset for one in found if one.offset >= 0})
         for key in list(self.positions):
-            self._go_to(key, self.sought[key] if key in self.sought else self._committed[key])
+            self._go_to(key, self.seek_offsets[key] if key in self.seek_offsets else self._committed[key])
 
     def _go_to(self, key: PartitionKey, offset: int) -> None:
         """Continue a partition at another offset."""
@@ -545,9 +545,9 @@ class KafkaMember:
     def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
         """Raise `FencedMemberError` if a topic was recreated since it was read. Kafka would accept stale offsets."""
         read = {name: self._topics[name] for name, _ in keys if name in self._topics}
-        identified = self._identified
+        identified = self._ids_checked_at
         self._restart_replaced(read)
-        self._identified = identified  # other topics may still be due
+        self._ids_checked_at = identified  # other topics may still be due
         for name, topic in read.items():
             if self._topics[name] is not topic:
                 raise FencedMemberError(
@@ -560,7 +560,7 @@ class KafkaMember:
         self._committed |= offsets
         for key, offset in offsets.items():
             if self._latest_starts.pop(key, None) != offset:  # the start must not replace a seek
-                self.sought.pop(key, None)
+                self.seek_offsets.pop(key, None)
 
     def committed(self, partition: PartitionKey) -> int | None:
         """Return the group's committed offset for a partition."""
@@ -587,7 +587,7 @@ class KafkaMember:
 
     def _described(self) -> Any:
         name = self.group_id
-        return self._cluster.ask(f"group {name!r}", "describe_consumer_groups", [name])[name]
+        return self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
 
 
 def _new_consumer(

@@ -101,7 +101,7 @@ def refuse_replaced(cluster: KafkaCluster, topics: Topics, topic: TopicState) ->
         cluster.refuse_replaced(topic)
 
 
-def is_identity_due(cluster: KafkaCluster, compared_at: float | None) -> bool:
+def is_id_check_due(cluster: KafkaCluster, compared_at: float | None) -> bool:
     """Return whether to compare topic ids before fetched records are delivered. A kafkalite server makes that cheap."""
     return cluster.is_kafkalite or compared_at is None or clock.monotonic() - compared_at > IDENTITY_SECONDS
 
@@ -136,8 +136,8 @@ class KafkaReader:
         self._reached: set[PartitionKey] = set()
         """The partitions whose end the consumer has reached at least once."""
         self._received_at = self._checked_growth_at = clock.monotonic()
-        self._identified: float | None = None
-        self._is_unidentified = False
+        self._ids_checked_at: float | None = None
+        self._needs_id_check = False
         """Whether records were fetched since the last one was delivered."""
         self._last: dict[PartitionKey, Any] = {}
         """The last message that was fetched of each partition."""
@@ -164,8 +164,8 @@ class KafkaReader:
             if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._unfinished:
-                if self._consumer is not None and self._identified is None:  # the end may be another topic's
-                    self._identify()
+                if self._consumer is not None and self._ids_checked_at is None:  # the end may be another topic's
+                    self._check_topic_ids()
                 self._close()
                 raise StopIteration
             if self._failure is not None:
@@ -177,14 +177,14 @@ class KafkaReader:
                 raise StopIteration
             if not self._runs and self._follow and self._wait is not None:
                 self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
-        if self._is_unidentified and is_identity_due(self._cluster, self._identified):
-            self._identify()
-        self._is_unidentified = False
+        if self._needs_id_check and is_id_check_due(self._cluster, self._ids_checked_at):
+            self._check_topic_ids()
+        self._needs_id_check = False
 
-    def _identify(self) -> None:
+    def _check_topic_ids(self) -> None:
         for source in self._sources.values():
             refuse_replaced(self._cluster, self._topics, source.topic)
-        self._identified = clock.monotonic()
+        self._ids_checked_at = clock.monotonic()
 
     def _is_idle(self) -> bool:
         """Return whether a timeout may end the wait: not before the records that existed at the start were fetched."""
@@ -222,7 +222,7 @@ class KafkaReader:
         if messages:
             self._codes.clear()
         if self._follow and clock.monotonic() - self._checked_growth_at > GROWTH_SECONDS:
-            self._grow(consumer)
+            self._add_partitions(consumer)
         try:
             errors = [
                 self._take(consumer, partition_key, list(some))
@@ -283,7 +283,7 @@ class KafkaReader:
                 return self._failure
             messages = verified
         if messages:
-            self._last[partition_key], self._is_unidentified = messages[-1], True
+            self._last[partition_key], self._needs_id_check = messages[-1], True
         wanted = messages if end is None else [message for message in messages if message.offset() < end]
         if wanted:
             self._queue(partition_key, wanted)
@@ -312,7 +312,7 @@ class KafkaReader:
         if messages:
             self._runs.append(run_of(self._sources[partition_key[0]], partition_key[1], messages))
 
-    def _grow(self, consumer: ConsumerClient) -> None:
+    def _add_partitions(self, consumer: ConsumerClient) -> None:
         """Follow partitions that were added to whole topics, from their beginning."""
         self._checked_growth_at = clock.monotonic()
         for name, source in self._sources.items():

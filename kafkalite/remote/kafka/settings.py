@@ -1,6 +1,6 @@
 """The settings of a topic in any Kafka cluster, with the broker's defaults and documentation.
 
-confluent-kafka cannot ask for documentation (KIP-569), so the request goes over a `Connection`. The default of a
+confluent-kafka cannot ask for documentation (KIP-569), so the request goes over a `ClusterConnection`. The default of a
 setting that the topic overrides is its first synonym from another source (KIP-226).
 """
 
@@ -21,7 +21,7 @@ from kafkalite.protocol.apis.describe_configs import (
     DescribeConfigsResource,
     DescribeConfigsResourceResult,
 )
-from kafkalite.remote.connection import Connection
+from kafkalite.remote.connection import ClusterConnection
 from kafkalite.remote.failure import KINDS
 from kafkalite.remote.kafka.cluster import KafkaCluster
 
@@ -38,7 +38,7 @@ FALLBACKS: Final = {
 _TAG: Final = re.compile(r"</?(?:a|b|br|code|em|i|li|p|strong|ul)\b[^>]*>")
 
 
-def describe_settings(cluster: KafkaCluster, connection: Connection, topic: str) -> list[SettingInfo]:
+def describe_settings(cluster: KafkaCluster, connection: ClusterConnection, topic: str) -> list[SettingInfo]:
     """Describe the settings of a topic. Sensitive ones have no value, and are omitted."""
     wanted = DescribeConfigsResource(
         resource_type=ResourceType.TOPIC.value, resource_name=topic, configuration_keys=None
@@ -77,7 +77,7 @@ def _broker_settings(cluster: KafkaCluster) -> dict[str, str | None]:
     """Return the settings of one broker, or none if the user is not authorized to see them."""
     resource = ConfigResource(ResourceType.BROKER, str(min(cluster.node_ids())))
     try:
-        (entries,) = cluster.ask("settings of a broker", "describe_configs", [resource]).values()
+        (entries,) = cluster.request("settings of a broker", "describe_configs", [resource]).values()
     except StorePermissionError:
         return {}
     return {name: entry.value for name, entry in entries.items()}

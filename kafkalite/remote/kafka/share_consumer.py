@@ -73,7 +73,7 @@ class KafkaShareMember:
 
     def _configs(self, kind: kafka.ResourceType, name: str) -> Mapping[str, Any]:
         resource = kafka.ConfigResource(kind, name)
-        entries: Mapping[str, Any] = self._cluster.ask(self._name, "describe_configs", [resource])[resource]
+        entries: Mapping[str, Any] = self._cluster.request(self._name, "describe_configs", [resource])[resource]
         return entries
 
     def _group_configs(self) -> Mapping[str, Any]:
@@ -110,7 +110,7 @@ class KafkaShareMember:
             return
         resource = kafka.ConfigResource(kafka.ResourceType.GROUP, self._config.group_id, incremental_configs=changes)
         try:
-            self._cluster.ask(self._name, "incremental_alter_configs", [resource])
+            self._cluster.request(self._name, "incremental_alter_configs", [resource])
         except StorePermissionError as error:
             raise StorePermissionError(
                 f"{self._name} would skip existing records: allow ALTER_CONFIGS on the group, or set {GROUP_CONFIGS}"

@@ -30,7 +30,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.model import INTERNAL_TOPICS, SettingInfo
-from kafkalite.remote.connection import Connection
+from kafkalite.remote.connection import ClusterConnection
 from kafkalite.remote.failure import code_of, unsupported
 from kafkalite.remote.kafka.cluster import KafkaCluster, topic_id_of
 from kafkalite.remote.kafka.settings import describe_settings
@@ -65,7 +65,7 @@ class TopicStates:
 class KafkaTopics:
     """The `Topics` of a Kafka cluster."""
 
-    def __init__(self, cluster: KafkaCluster, connection: Connection) -> None:
+    def __init__(self, cluster: KafkaCluster, connection: ClusterConnection) -> None:
         self._cluster = cluster
         self._connection = connection
         self._states = TopicStates(METADATA_SECONDS)
@@ -87,13 +87,13 @@ class KafkaTopics:
     def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
         resource = ConfigResource(ResourceType.TOPIC, name)
         try:
-            found = self._cluster.ask(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
+            found = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
             raise UnknownTopicError(
                 f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
             ) from error
         try:
-            (entries,) = self._cluster.ask(f"settings of topic {name!r}", "describe_configs", [resource]).values()
+            (entries,) = self._cluster.request(f"settings of topic {name!r}", "describe_configs", [resource]).values()
         except StorePermissionError:  # this user may still be allowed to read and write
             if needs_settings:
                 raise
@@ -188,7 +188,7 @@ class KafkaTopics:
         what = f"offsets of topic {topic.name!r}"
 
         def look_up(seconds: float) -> dict[int, int]:
-            found = self._cluster.ask_once(
+            found = self._cluster.request_once(
                 what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds
             )
             if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
@@ -196,10 +196,10 @@ class KafkaTopics:
             return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
 
         try:
-            return self._cluster.retried(look_up)
+            return self._cluster.with_retries(look_up)
         except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
-            self._cluster.ask(what, "describe_topics", TopicCollection([topic.name]))
-            return self._cluster.retried(look_up)
+            self._cluster.request(what, "describe_topics", TopicCollection([topic.name]))
+            return self._cluster.with_retries(look_up)
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)

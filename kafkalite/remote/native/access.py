@@ -6,7 +6,7 @@ from typing import Final
 from kafkalite.backend import AccessPolicy, RemoteAccess
 from kafkalite.common.credentials import MECHANISMS, check_password, check_user_name
 from kafkalite.errors import AuthenticationError, ConfigError
-from kafkalite.remote.connection import Connection, Retries
+from kafkalite.remote.connection import ClusterConnection, Retries
 from kafkalite.remote.native import extensions
 
 LOGIN_SECONDS: Final = 15.0
@@ -15,7 +15,7 @@ LOGIN_SECONDS: Final = 15.0
 class ServerAccess:
     """The `RemoteAccess` of a kafkalite server. Only the leader is asked: a follower may not know of a revocation."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: ClusterConnection) -> None:
         self._connection = connection
 
     def policy(self, known_epoch: int = -1) -> AccessPolicy:

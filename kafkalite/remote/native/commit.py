@@ -50,7 +50,7 @@ from kafkalite.protocol.apis.commit import (
     TransactionalClaim,
 )
 from kafkalite.protocol.extension import error_of
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection, LeaderInfo, Link, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, BrokerLink, ClusterConnection, LeaderInfo, Retries
 from kafkalite.remote.kafka.member import KafkaMember
 from kafkalite.remote.native import extensions
 from kafkalite.remote.native.batches import MAX_OFFSET, batches_of
@@ -64,7 +64,7 @@ TARGET_REQUEST_BYTES: Final = 16 * 1024 * 1024
 """Several commits share a request up to this size."""
 
 
-class _Flight:
+class _InFlightCommit:
     """A commit whose outcome is not known yet, as it is sent."""
 
     def __init__(self, data: CommitData, places: Sequence[slice]) -> None:
@@ -96,7 +96,9 @@ class SharedClaim:
 class CommitWriter:
     """Commits to a kafkalite server; see `backend.Writer`. `settings` are a producer's."""
 
-    def __init__(self, connection: Connection, settings: Mapping[str, Any], claim: SharedClaim | None = None) -> None:
+    def __init__(
+        self, connection: ClusterConnection, settings: Mapping[str, Any], claim: SharedClaim | None = None
+    ) -> None:
         self._connection = connection
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._transactional_id: str | None = settings["transactional_id"]
@@ -105,7 +107,7 @@ class CommitWriter:
         self._has_claimed = False
         self._free: dict[int, list[tuple[int, int]]] = {}
         """Producer ids with their next epochs. Like `_claims` by process id: a forked child needs its own."""
-        self._flights: weakref.WeakKeyDictionary[Commit, _Flight] = weakref.WeakKeyDictionary()
+        self._flights: weakref.WeakKeyDictionary[Commit, _InFlightCommit] = weakref.WeakKeyDictionary()
         self._refitted: weakref.WeakSet[Commit] = weakref.WeakSet()
         """Commits that were refused as too large once: see `remote.native.batches`."""
 
@@ -178,7 +180,9 @@ class CommitWriter:
             flights = [one for one in map(self._flights.get, commits) if one is not None and one.data.attempt]
             if not flights and not any(one.is_done and not one.error for one in commits):
                 raise
-            unknown = self._give_up(flights, error if isinstance(error, KafkaliteError) else "the call was interrupted")
+            unknown = self._mark_in_doubt(
+                flights, error if isinstance(error, KafkaliteError) else "the call was interrupted"
+            )
             if not isinstance(error, KafkaliteError):
                 raise error from unknown
             raise unknown from error
@@ -236,7 +240,7 @@ class CommitWriter:
 
     def _fitting(
         self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: LeaderInfo
-    ) -> Iterator[tuple[Commit, _Flight]]:
+    ) -> Iterator[tuple[Commit, _InFlightCommit]]:
         """Yield the first commits that fit into one request. Those that can never be sent fail."""
         limit = leader.max_request_bytes - REQUEST_OVERHEAD
         size = items = 0
@@ -258,7 +262,7 @@ class CommitWriter:
             size, items = size + flight.size, items + flight.items
             yield commit, flight
 
-    def _flight(self, commit: Commit, claim: TransactionalClaim | None, room: int) -> _Flight:
+    def _flight(self, commit: Commit, claim: TransactionalClaim | None, room: int) -> _InFlightCommit:
         flight = self._flights.get(commit)
         if flight is not None:
             return flight
@@ -281,11 +285,11 @@ class CommitWriter:
             producer_id=producer_id, producer_epoch=epoch, batches=batches,
             expectations=expectations, groups=groups, claim=claim,
         )  # fmt: skip
-        flight = self._flights[commit] = _Flight(data, places)
+        flight = self._flights[commit] = _InFlightCommit(data, places)
         return flight
 
     def _record(
-        self, commit: Commit, flight: _Flight, result: CommitResult, *, is_first: bool
+        self, commit: Commit, flight: _InFlightCommit, result: CommitResult, *, is_first: bool
     ) -> KafkaliteError | None:
         """Record an attempt's result. Return its error if the commit is still pending."""
         if result.failure is None:
@@ -331,17 +335,17 @@ class CommitWriter:
             with contextlib.suppress(KafkaliteError):
                 extensions.refresh(self._connection, topic)
 
-    def _fail(self, commit: Commit, flight: _Flight, error: KafkaliteError) -> None:
-        commit.error, commit.is_done = self._give_up([flight], error) if flight.data.attempt else error, True
+    def _fail(self, commit: Commit, flight: _InFlightCommit, error: KafkaliteError) -> None:
+        commit.error, commit.is_done = self._mark_in_doubt([flight], error) if flight.data.attempt else error, True
         if not flight.data.attempt:
             self._release(commit, flight)
 
-    def _release(self, commit: Commit, flight: _Flight) -> None:
+    def _release(self, commit: Commit, flight: _InFlightCommit) -> None:
         del self._flights[commit]
         if flight.data.producer_epoch < MAX_EPOCH:
             self._free.setdefault(flight.pid, []).append((flight.data.producer_id, flight.data.producer_epoch + 1))
 
-    def _give_up(self, flights: Sequence[_Flight], reason: object) -> OutcomeUnknownError:
+    def _mark_in_doubt(self, flights: Sequence[_InFlightCommit], reason: object) -> OutcomeUnknownError:
         """Mark commits as in doubt, and return the error for their caller."""
         for flight in flights:
             data = flight.data
@@ -365,7 +369,7 @@ def _attempt(retries: Retries, send: Callable[[Deadline], KafkaliteError | None]
             raise
 
 
-def _refuse_deposed(link: Link, leader_epochs: Iterable[int]) -> None:
+def _refuse_deposed(link: BrokerLink, leader_epochs: Iterable[int]) -> None:
     """Raise `NotLeaderError` if an earlier attempt went to a later leader than this one."""
     if any(epoch > link.leader.epoch for epoch in leader_epochs):
         raise NotLeaderError(f"the broker at {link.address} has been deposed")

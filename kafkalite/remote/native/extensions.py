@@ -14,7 +14,7 @@ from kafkalite.formats.records import batch
 from kafkalite.protocol.apis.admin import ADMIN, AdminRequest
 from kafkalite.protocol.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.protocol.signatures import TopicDescription, signature_of
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, Connection
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, ClusterConnection
 
 R = TypeVar("R")
 
@@ -22,7 +22,9 @@ R = TypeVar("R")
 # Lookup
 
 
-def get(connection: Connection, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+def get(
+    connection: ClusterConnection, source: Source, key: bytes, partition_of: Callable[[bytes], int]
+) -> Fetched | None:
     """Return the last record of a key, unless it is a tombstone. The topic is refreshed if it has more partitions."""
     partition, response = _lookup(connection, source.topic, key, partition_of, include_record=True)
     if response.records is None:
@@ -31,7 +33,7 @@ def get(connection: Connection, source: Source, key: bytes, partition_of: Callab
     return Fetched(source, partition, columns, header.leader_epoch, header.is_log_append_time)
 
 
-def key_end_offset(connection: Connection, topic: TopicState, partition: int, key: bytes) -> int | None:
+def key_end_offset(connection: ClusterConnection, topic: TopicState, partition: int, key: bytes) -> int | None:
     """Return the offset after a key's last record, even a tombstone.
 
     None means that the index lacks the key. The partition may still have records of it, if the key was deleted.
@@ -41,7 +43,12 @@ def key_end_offset(connection: Connection, topic: TopicState, partition: int, ke
 
 
 def _lookup(
-    connection: Connection, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int], *, include_record: bool
+    connection: ClusterConnection,
+    topic: TopicState,
+    key: bytes,
+    partition_of: Callable[[bytes], int],
+    *,
+    include_record: bool,
 ) -> tuple[int, LookupResponse]:
     if len(key) > MAX_KEY_BYTES:
         raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
@@ -64,7 +71,7 @@ def _lookup(
 
 
 def call(
-    connection: Connection,
+    connection: ClusterConnection,
     method: Callable[..., R],
     *arguments: Any,
     keywords: Mapping[str, Any] | None = None,
@@ -93,7 +100,7 @@ def call(
     return cast("R", result)
 
 
-def refresh(connection: Connection, topic: TopicState) -> TopicState:
+def refresh(connection: ClusterConnection, topic: TopicState) -> TopicState:
     """Update a topic's state in place. Without DESCRIBE_CONFIGS, the settings that are not public are defaults."""
     return call(connection, Topics.current, topic)
 

@@ -13,7 +13,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import StorePermissionError
 from kafkalite.model import Acl, GroupInfo
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, Connection
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.remote.kafka.admin import KafkaAdmin
 from kafkalite.remote.kafka.topics import KafkaTopics, TopicStates
 from kafkalite.remote.native import extensions
@@ -31,14 +31,14 @@ MAX_CHANGE_SECONDS: Final = 24 * 3600.0
 """How long the server may work on a change that reads a whole topic."""
 
 
-def _forwarded(method: Callable[..., Any], connection: Connection) -> Callable[..., Any]:
+def _forwarded(method: Callable[..., Any], connection: ClusterConnection) -> Callable[..., Any]:
     return lambda *arguments, **keywords: extensions.call(connection, method, *arguments, keywords=keywords)
 
 
 class ServerTopics:
     """The `Topics` of a kafkalite server."""
 
-    def __init__(self, connection: Connection, kafka: KafkaTopics) -> None:
+    def __init__(self, connection: ClusterConnection, kafka: KafkaTopics) -> None:
         self._connection = connection
         self._states = TopicStates(METADATA_SECONDS)
         self._kafka = kafka
@@ -105,7 +105,7 @@ class ServerTopics:
 class ServerAdmin:
     """The `Admin` of a kafkalite server."""
 
-    def __init__(self, connection: Connection, kafka: KafkaAdmin) -> None:
+    def __init__(self, connection: ClusterConnection, kafka: KafkaAdmin) -> None:
         self._connection = connection
         self._kafka = kafka
         self._settings: dict[str, Any] | None = None

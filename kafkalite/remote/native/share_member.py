@@ -29,7 +29,7 @@ from kafkalite.protocol.apis.share import (
     ShareTopic,
 )
 from kafkalite.protocol.extension import error_of
-from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, Connection, Link, Retries
+from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, BrokerLink, ClusterConnection, Retries
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
@@ -42,7 +42,7 @@ MAX_RENEW_SECONDS: Final = 5.0
 class ServerShareMember:
     """A `ShareMember` that runs on a kafkalite server."""
 
-    def __init__(self, connection: Connection, config: ShareConfig) -> None:
+    def __init__(self, connection: ClusterConnection, config: ShareConfig) -> None:
         self.member_id = ""
         self._connection = connection
         self._group_id = config.group_id
@@ -55,7 +55,7 @@ class ServerShareMember:
             if config.dead_letter is None
             else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID),
         )
-        self._link: Link | None = None
+        self._link: BrokerLink | None = None
         self._outage: Retries | None = None
         """The attempts since the server stopped responding."""
         lifecycle.reset_in_child(self._disconnect)

@@ -6,8 +6,8 @@ A classic group is reported as not found, and tools then fall back to DescribeGr
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.groups.admin import try_remove_dead
-from kafkalite.local.groups.group_log import TopicLookup, living_group
-from kafkalite.local.groups.state_machine import NONE, Group, Member, Partitions
+from kafkalite.local.groups.group_log import TopicLookup, load_live_group
+from kafkalite.local.groups.state_machine import NONE, ConsumerGroupMember, GroupStateMachine, Partitions
 from kafkalite.protocol.apis.consumer_group_describe import (
     CONSUMER_GROUP_DESCRIBE,
     Assignment,
@@ -47,8 +47,8 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         check_group_id(group_id)
         is_consumer_group = call.broker.coordinator.groups.classic.type_of(group_id) == "Consumer"
 
-        def describe(snapshot: Snapshot) -> tuple[Group, str, list[DescribedMember]]:
-            group, topics = living_group(engine, snapshot, group_id)
+        def describe(snapshot: Snapshot) -> tuple[GroupStateMachine, str, list[DescribedMember]]:
+            group, topics = load_live_group(engine, snapshot, group_id)
             if not group.epoch or not is_consumer_group:
                 raise GroupNotFoundError(f"there is no consumer group {group_id!r}")
             state = call.broker.coordinator.groups.consumer.as_reported(group)
@@ -76,7 +76,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
 
 
-def _member(member: Member, group: Group, topics: TopicLookup) -> DescribedMember:
+def _member(member: ConsumerGroupMember, group: GroupStateMachine, topics: TopicLookup) -> DescribedMember:
     return DescribedMember(
         member_id=member.member_id,
         instance_id=member.instance_id,

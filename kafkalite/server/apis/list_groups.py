@@ -1,7 +1,7 @@
 """ListGroups, versions 0 to 5: all groups of the store, including share groups and those of embedded members."""
 
 from kafkalite.local.groups.admin import group_ids, outline, try_remove_dead
-from kafkalite.local.groups.group_log import living_group
+from kafkalite.local.groups.group_log import load_live_group
 from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -36,7 +36,7 @@ def _listed(group_id: str, call: Call) -> ListedGroup | None:
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
     engine, kind = call.broker.engine, groups.type_of(group_id)
     if kind == "Consumer":
-        loaded, _ = engine.read(lambda snapshot: living_group(engine, snapshot, group_id))
+        loaded, _ = engine.read(lambda snapshot: load_live_group(engine, snapshot, group_id))
         state = call.broker.coordinator.groups.consumer.as_reported(loaded)
         return ListedGroup(group_id=group_id, protocol_type="consumer", group_state=state, group_type="consumer")
     if kind == "Classic":

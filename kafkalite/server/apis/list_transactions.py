@@ -1,7 +1,7 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.local.transactions.state_machine import State, TransactionalId
+from kafkalite.local.transactions.state_machine import TransactionalId, TransactionalIdState
 from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.protocol.apis.list_transactions import (
     LIST_TRANSACTIONS,
@@ -31,7 +31,7 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
         TransactionState(transactional_id=one.name, producer_id=one.producer_id, transaction_state=one.state.kafka_name)
         for one in found
     ]
-    known = {state.kafka_name for state in State} | TRANSIENT_STATES
+    known = {state.kafka_name for state in TransactionalIdState} | TRANSIENT_STATES
     unknown = [name for name in request.state_filters if name not in known]
     return ListTransactionsResponse(error_code=0, unknown_state_filters=unknown, transaction_states=states)
 

@@ -146,7 +146,7 @@ def _sender(groups: ConsumerGroups, group_id: str, event: Sync | Heartbeat, peer
     client.heartbeat_ms = now
     if not client.must_sync and member.has_changed():
         assigned, _ = member.sync()
-        member.applied()
+        member.mark_applied()
         client.must_sync = (member.epoch, assigned) != (client.assigned_epoch, client.assigned)
     return client
 

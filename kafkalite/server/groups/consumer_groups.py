@@ -28,16 +28,16 @@ from kafkalite.formats.codec.group_records import ClassicMemberMetadata
 from kafkalite.formats.codec.internal_records import MAX_MEMBER_ID_SIZE, check_group_id
 from kafkalite.local.groups.admin import group_type
 from kafkalite.local.groups.group_log import groups_with_clients, load
-from kafkalite.local.groups.heartbeat import LATE_MS, members_of_store
+from kafkalite.local.groups.heartbeat import LATE_MS, heartbeat_service
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import (
     LEAVE_EPOCH,
     NONE,
     STATIC_LEAVE_EPOCH,
-    Group,
+    ConsumerGroupMember,
     GroupError,
     GroupState,
-    Member,
+    GroupStateMachine,
     Partitions,
 )
 from kafkalite.log import FailureGuard
@@ -177,9 +177,9 @@ class ConsumerGroups:
                         client.subscription = _recorded_subscription(one)
         for client in self._clients.values():  # now that no file looks like that of a dead member
             client.membership.needs_refresh = True
-            members_of_store(self._engine).add(client.membership)
+            heartbeat_service(self._engine).add(client.membership)
 
-    def _adopt(self, group_id: str, member: Member) -> ClientMember:
+    def _adopt(self, group_id: str, member: ConsumerGroupMember) -> ClientMember:
         """Act for a client that is recorded in its group."""
         settings = self._settings(group_id, member.client_id, member.instance_id, member.rebalance_timeout_ms)
         if member.classic is not None:
@@ -189,7 +189,7 @@ class ConsumerGroups:
         client.must_sync = member.classic is not None  # it has to join again
         return client
 
-    def admit(self, group_id: str, member: Member, peer: Peer | None) -> ClientMember:
+    def admit(self, group_id: str, member: ConsumerGroupMember, peer: Peer | None) -> ClientMember:
         """Act for a member of a classic group, which the caller is going to record. Raises `RefusalError`."""
         if self._engine.member_files.is_alive(member.member_id):
             raise RefusalError(ErrorCode.INVALID_REQUEST, f"{member.member_id} is a member of another group")
@@ -214,10 +214,10 @@ class ConsumerGroups:
         for client in clients:
             self._forget(client)
 
-    def _recorded(self, group_id: str) -> Mapping[str, Member] | None:
+    def _recorded(self, group_id: str) -> Mapping[str, ConsumerGroupMember] | None:
         """Return the members of a consumer group, or None if there is no such group."""
 
-        def members(snapshot: Snapshot) -> Mapping[str, Member] | None:
+        def members(snapshot: Snapshot) -> Mapping[str, ConsumerGroupMember] | None:
             if group_type(snapshot, group_id) != "Consumer":
                 return None
             return load(snapshot, group_id, self._engine.member_files).group.members
@@ -240,7 +240,7 @@ class ConsumerGroups:
         """Return whether this member is one of the clients."""
         return (group_id, member_id) in self._clients
 
-    def as_reported(self, group: Group) -> str:
+    def as_reported(self, group: GroupStateMachine) -> str:
         """Rewind a loaded group's clients to what they were sent, and return its state. Any thread may call this.
 
         A step moves all members at once, whereas Kafka's tools expect that each one moves with its own heartbeat.
@@ -314,7 +314,7 @@ class ConsumerGroups:
             )
         return client
 
-    def _named(self, group_id: str, member_id: str, instance_id: str | None) -> Member:
+    def _named(self, group_id: str, member_id: str, instance_id: str | None) -> ConsumerGroupMember:
         """Return a recorded client by its instance id if there is one, or else by its id. Raises `RefusalError`."""
         members = self._recorded(group_id)
         if members is None:
@@ -362,7 +362,7 @@ class ConsumerGroups:
         instance_id = self._instance_id(request, client)
         if client is None:
             files = self._engine.member_files
-            members_of_store(self._engine).remove_dead_members()
+            heartbeat_service(self._engine).remove_dead_members()
             is_away_elsewhere = files.find(member_id) and member_id not in (self._recorded(request.group_id) or ())
             if is_away_elsewhere or files.is_alive(member_id):  # the id names its file, in all groups
                 raise RefusalError(
@@ -371,7 +371,7 @@ class ConsumerGroups:
             self._admission.admit((request.group_id, member_id), peer)
             settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
             client = self._create(request.group_id, member_id, settings, client_host)
-            members_of_store(self._engine).add(client.membership)
+            heartbeat_service(self._engine).add(client.membership)
         client.subscription.clear()
         client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
         client.retain({})
@@ -484,7 +484,7 @@ class ConsumerGroups:
             assigned, _ = member.sync()
             client.must_sync = False
             client.take(assigned - member.owned.keys(), member.epoch)
-            member.applied()
+            member.mark_applied()
         if not member.epoch and client.classic is None:
             raise RefusalError(
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry"
@@ -499,7 +499,7 @@ class ConsumerGroups:
         member = self._named(group_id, member_id, instance_id)
         client = self._find(group_id, member.member_id)
         if client is not None:
-            members_of_store(self._engine).remove(client.membership)
+            heartbeat_service(self._engine).remove(client.membership)
         elif is_final:
             client = self._adopt(group_id, member)
         else:
@@ -513,7 +513,7 @@ class ConsumerGroups:
         """Discard a client that the group has removed, or that failed to join."""
         member = client.membership
         self._clients.pop((member.group_id, member.member_id), None)
-        members_of_store(self._engine).remove(member)
+        heartbeat_service(self._engine).remove(member)
         member.end()
 
     def _evict(self, key: MemberKey) -> None:
@@ -549,7 +549,7 @@ class ConsumerGroups:
     def close(self) -> None:
         """Unlock the clients' files: other members may remove them now."""
         for client in self._clients.values():
-            members_of_store(self._engine).remove(client.membership)
+            heartbeat_service(self._engine).remove(client.membership)
             self._engine.member_files.release(client.membership.file)
         self._clients.clear()
 
@@ -592,7 +592,7 @@ class ConsumerGroups:
     def _refuse_foreign(self, client: ClientMember, offsets: Offsets, snapshot: Snapshot) -> None:
         """Raise `FencedMemberError` unless the client is a member, and no other member owns one of the partitions."""
         member = client.membership
-        owned = member.recorded(snapshot)
+        owned = member.recorded_partitions(snapshot)
         if owned is None:
             raise FencedMemberError(f"{member.member_id} is no longer a member of group {member.group_id!r}")
         logs = set()
@@ -617,7 +617,7 @@ def _retained_bytes(names: Sequence[str], classic: ClassicMemberMetadata | None)
     return subscription_bytes(names) + sum(len(one.name) + len(one.metadata) for one in protocols)
 
 
-def _recorded_subscription(member: Member) -> dict[str, Any]:
+def _recorded_subscription(member: ConsumerGroupMember) -> dict[str, Any]:
     """Return the subscription of a member with a pattern, as the previous server recorded it."""
     regex = "|".join(member.patterns)
     try:

@@ -21,10 +21,10 @@ from kafkalite.formats.codec.consumer_protocol import SubscribedTopics, owned_pa
 from kafkalite.formats.codec.group_records import ClassicMember, GroupMetadata
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log, state_machine
-from kafkalite.local.groups.group_log import Loaded, load
-from kafkalite.local.groups.heartbeat import members_of_store
-from kafkalite.local.groups.state_machine import NONE, Member, Partitions
-from kafkalite.local.groups.step import Stepped, step
+from kafkalite.local.groups.group_log import LoadedGroup, load
+from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.state_machine import NONE, ConsumerGroupMember, Partitions
+from kafkalite.local.groups.step import StepResult, step
 from kafkalite.log import FailureGuard
 from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.protocol.error_codes import ErrorCode
@@ -158,14 +158,14 @@ class Migration:
             client.sent_epoch, client.assigned_epoch = group.generation, max(group.generation, 1)
             client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
-            members_of_store(self._engine).add(client.membership)
+            heartbeat_service(self._engine).add(client.membership)
         self._engine.wakeup.notify([epoch_slot(group_id)])
 
     def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
         """Replace the classic group's record with those of its members. Return their partitions."""
         files, page = self._engine.member_files, self._engine.wakeup.page
         owned: dict[str, Partitions] = {}
-        stepped = Stepped()
+        stepped = StepResult()
 
         def decide(snapshot: Snapshot) -> list[Append]:
             nonlocal owned, stepped
@@ -190,7 +190,7 @@ class Migration:
             return
         member_ids = {one.membership.member_id for one in clients}
 
-        def members(snapshot: Snapshot) -> Mapping[str, Member]:
+        def members(snapshot: Snapshot) -> Mapping[str, ConsumerGroupMember]:
             found = load(snapshot, group_id, self._engine.member_files).group.members
             if found.keys() != member_ids:
                 raise GroupNotEmptyError(f"group {group_id!r} has other members")
@@ -211,12 +211,12 @@ def _subscription(group: ClassicGroup, member: ClassicGroupMember) -> bytes:
     return member.metadata(group.protocol) or member.protocols[0].metadata
 
 
-def _member(group: ClassicGroup, one: ClassicGroupMember) -> Member:
+def _member(group: ClassicGroup, one: ClassicGroupMember) -> ConsumerGroupMember:
     """Return a classic member as a member of a consumer group. Raises `ValueError` if it is not a consumer."""
     if group.protocol_type != classic_log.CONSUMER_TYPE:
         raise ValueError(f"the protocol type is {group.protocol_type!r}")
     topics, epoch = SubscribedTopics.read(_subscription(group, one)).topics, max(group.generation, 1)
-    return Member(
+    return ConsumerGroupMember(
         one.member_id, tuple(sorted({*topics})), instance_id=one.instance_id,
         session_timeout_ms=one.session_timeout_ms, rebalance_timeout_ms=max(one.rebalance_timeout_ms, 0),
         client_id=one.client_id, client_host=one.client_host, epoch=epoch, previous_epoch=epoch,
@@ -224,7 +224,9 @@ def _member(group: ClassicGroup, one: ClassicGroupMember) -> Member:
     )  # fmt: skip
 
 
-def _add_members(loaded: Loaded, classic: ClassicGroup, added: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
+def _add_members(
+    loaded: LoadedGroup, classic: ClassicGroup, added: Sequence[ClassicGroupMember]
+) -> dict[str, Partitions]:
     """Add classic members to a consumer group. Return their partitions.
 
     A member gets its last assignment, and what it last joined with: a cooperative member may still be revoking that.
@@ -254,7 +256,9 @@ def _add_members(loaded: Loaded, classic: ClassicGroup, added: Sequence[ClassicG
     return {member_id: frozenset(logs) for member_id, logs in owned.items()}
 
 
-def _classic_record(group_id: str, clients: Sequence[ClientMember], members: Mapping[str, Member]) -> GroupMetadata:
+def _classic_record(
+    group_id: str, clients: Sequence[ClientMember], members: Mapping[str, ConsumerGroupMember]
+) -> GroupMetadata:
     """Return the record of a classic group with these members. It has no leader, and so has to rebalance."""
     supported = [protocols_of(client) for client in clients]
     protocol = next(name for name in supported[0] if all(name in others for others in supported))

@@ -218,7 +218,7 @@ class ServedMember:
         at = self._turn % max(1, len(keys))
         keys = keys[at:] + keys[:at]
         ends = self.ends(keys)
-        survey = self._state.survey(keys, ends)
+        survey = self._state.scan_partitions(keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
         if survey.candidates and max_records > 0:
             step = ShareStep(candidates=survey.candidates, max_records=max_records, fills_batch=fills_batch, ends=ends)
@@ -226,7 +226,7 @@ class ServedMember:
             self._holds.update(key for key, _ in step.taken)
             taken = self._read(step, max_bytes)
             if not taken:  # another member was faster, or the records are not available yet
-                survey = self._state.survey(keys, ends)
+                survey = self._state.scan_partitions(keys, ends)
         candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
             recheck_ms = min(recheck_ms or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
@@ -246,7 +246,7 @@ class ServedMember:
 
     def has_records(self, keys: Sequence[SharePartitionKey]) -> bool:
         """Return whether one of these partitions has available records."""
-        return bool(self._state.survey(keys, self.ends(keys)).candidates)
+        return bool(self._state.scan_partitions(keys, self.ends(keys)).candidates)
 
     # Helpers
 

@@ -332,8 +332,8 @@ class PartitionLogs:
                 if reader is None:
                     reader = LogReader(self._engine, wanted.topic, wanted.partition, offset)
                     reader.markers = self._read_aheads.take(reader.log_id, offset)
-                is_committed = reader.verdict(header)
-                if is_committed is None or not reader.is_undisturbed(header):
+                is_committed = reader.is_committed(header)
+                if is_committed is None or not reader.is_uncompacted(header):
                     return fetched._replace(
                         batches=fetched.batches[:number], last_stable_offset=offset, aborted=aborted
                     )

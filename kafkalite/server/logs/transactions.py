@@ -32,8 +32,8 @@ from kafkalite.local.transactions.state_machine import (
     End,
     Event,
     Expire,
-    State,
     TransactionalId,
+    TransactionalIdState,
     refuse_fenced,
 )
 from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
@@ -62,7 +62,9 @@ class Transactions:
         self._engine = engine
         self._guard = FailureGuard("aborting a transaction after its timeout")
         found = engine.read(
-            lambda snapshot: [one.name for one in transactional_ids(snapshot) if one.state is State.ONGOING]
+            lambda snapshot: [
+                one.name for one in transactional_ids(snapshot) if one.state is TransactionalIdState.ONGOING
+            ]
         )
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record, both raw and decoded."""
@@ -123,7 +125,7 @@ class Transactions:
 
     def _step(self, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
         after, appends = step(self._engine, snapshot, name, event)
-        if after.state is State.ONGOING:
+        if after.state is TransactionalIdState.ONGOING:
             self._open.setdefault(name)
         return after, appends
 
@@ -150,7 +152,7 @@ class Transactions:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
             raise InvalidProducerEpochError(str(error)) from error
-        if known.state is State.ONGOING and topic_partition in known.partitions:
+        if known.state is TransactionalIdState.ONGOING and topic_partition in known.partitions:
             return [append]
         if not may_begin:
             raise TransactionStateError(
@@ -194,7 +196,7 @@ class Transactions:
         """Yield the ids that have an open transaction."""
         for name in tuple(self._open):
             state = self._cached_state(snapshot, name)
-            if state is not None and state.state is State.ONGOING:
+            if state is not None and state.state is TransactionalIdState.ONGOING:
                 yield state
 
     def _cached_state(self, snapshot: Snapshot, name: str) -> TransactionalId | None:

@@ -15,7 +15,7 @@ from kafkalite.api.groups.in_flight import InFlight
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, FencedMemberError, OffsetOutOfRangeError, StoreBusyError
 from kafkalite.local.groups.assignment import OwnedPartitions
-from kafkalite.local.groups.heartbeat import PROBE_SECONDS, Heartbeat
+from kafkalite.local.groups.heartbeat import PROBE_SECONDS, HeartbeatService
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.system.clock import Deadline
@@ -680,13 +680,13 @@ def test_a_store_is_not_closed_under_a_member_that_joins(
 
     closer, waits = threading.Thread(target=store.close), threading.Event()
 
-    def close_and_read(members: Heartbeat) -> None:
+    def close_and_read(members: HeartbeatService) -> None:
         closer.start()
         assert waits.wait(20)
         assert members.engine.is_open
 
     monkeypatch.setattr(group, "stop", waits.set)
-    monkeypatch.setattr(Heartbeat, "remove_dead_members", close_and_read)
+    monkeypatch.setattr(HeartbeatService, "remove_dead_members", close_and_read)
     group.join()
     closer.join()
     assert not group.member_id

@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
-from kafkalite.api.groups.acquisitions import Pace
+from kafkalite.api.groups.acquisitions import AcquisitionSizer
 from kafkalite.api.store import engine_of
 from kafkalite.errors import (
     ClosedError,
@@ -193,7 +193,7 @@ def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store,
 
 
 def test_pace_acquires_as_much_as_is_worked_off_in_a_tenth_of_a_second(manual_clock: ManualClock) -> None:
-    pace = Pace()
+    pace = AcquisitionSizer()
     wanted = []
     for seconds in (0.001, 0.001, 0.001, 0.07, 1.0, 10.0, 0.001):
         wanted.append(pace.next())

@@ -41,7 +41,7 @@ from kafkalite.formats.serde import resolve
 from kafkalite.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
 from kafkalite.protocol.signatures import signature_of
 from kafkalite.remote import connection as connection_module
-from kafkalite.remote.connection import Connection
+from kafkalite.remote.connection import ClusterConnection
 from kafkalite.remote.native import extensions
 from kafkalite.remote.native.commit import CommitWriter
 from kafkalite.remote.native.server import ServerAdmin, ServerTopics
@@ -58,11 +58,11 @@ CUTS = [Cut("request"), Cut("request", 0.5), Cut("request", 1.0), Cut("response"
 T0 = TopicPartition("t", 0)
 
 
-def connected(bootstrap: str, **settings: Any) -> "contextlib.closing[Connection]":
-    return contextlib.closing(Connection(bootstrap, config.resolved("cluster", settings)))
+def connected(bootstrap: str, **settings: Any) -> "contextlib.closing[ClusterConnection]":
+    return contextlib.closing(ClusterConnection(bootstrap, config.resolved("cluster", settings)))
 
 
-def writer_of(connection: Connection, **settings: Any) -> CommitWriter:
+def writer_of(connection: ClusterConnection, **settings: Any) -> CommitWriter:
     return CommitWriter(connection, config.resolved("producer", settings))
 
 
@@ -81,18 +81,18 @@ def proxy(store: kafkalite.Store) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def connection(proxy: Proxy) -> Iterator[Connection]:
+def connection(proxy: Proxy) -> Iterator[ClusterConnection]:
     with connected(proxy.bootstrap) as connection:
         yield connection
 
 
 @pytest.fixture
-def writer(connection: Connection) -> CommitWriter:
+def writer(connection: ClusterConnection) -> CommitWriter:
     return writer_of(connection)
 
 
 @pytest.fixture
-def topic(connection: Connection) -> TopicState:
+def topic(connection: ClusterConnection) -> TopicState:
     return extensions.call(connection, Topics.get, "t")
 
 
@@ -131,7 +131,7 @@ def test_a_cut_connection_ends_in_the_first_outcomes(
 
 
 def test_a_receipt_comes_before_fencing_and_settings(
-    store: kafkalite.Store, proxy: Proxy, connection: Connection, topic: TopicState
+    store: kafkalite.Store, proxy: Proxy, connection: ClusterConnection, topic: TopicState
 ) -> None:
     def take_over() -> None:
         store.producer(transactional_id="x").close()
@@ -297,7 +297,9 @@ def test_batches_are_checked_against_the_topic(store: kafkalite.Store, writer: C
         writer.commit_transaction(Commit([append(topic, b"")]), TIMEOUT)
 
 
-def test_lookup_returns_what_the_store_does(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
+def test_lookup_returns_what_the_store_does(
+    store: kafkalite.Store, connection: ClusterConnection, topic: TopicState
+) -> None:
     local = store.topic("t")
     local.alter(partitions=3)
     local.append_many([b"1", b"2", b"3", None], keys=[b"a", b"a", b"b", b"b"], headers=[{"h": b"v"}] * 4)
@@ -312,7 +314,7 @@ def test_lookup_returns_what_the_store_does(store: kafkalite.Store, connection: 
         extensions.get(connection, source, b"a", lambda _: 0)
 
 
-def test_administration_matches_the_store(store: kafkalite.Store, connection: Connection) -> None:
+def test_administration_matches_the_store(store: kafkalite.Store, connection: ClusterConnection) -> None:
     topic = extensions.call(
         connection, Topics.create, "new", None, {"retention_ms": 5, "min_cleanable_dirty_ratio": 0.25}
     )
@@ -374,14 +376,14 @@ def test_a_method_is_implemented_by_the_client_or_the_server() -> None:
             assert name.startswith("_") or f"{protocol.__name__}.{name}" in METHODS
 
 
-def test_only_the_methods_in_the_table_can_be_called(store: kafkalite.Store, connection: Connection) -> None:
+def test_only_the_methods_in_the_table_can_be_called(store: kafkalite.Store, connection: ClusterConnection) -> None:
     for name in ("Topics.delete", "Admin.add_user", "Topics.__init__", ""):
         with pytest.raises(UnsupportedError):
             connection.call(ADMIN, AdminRequest(method=name, arguments=msgpack.packb({"name": "t"})))
     assert store.topics() == ["t"]
 
 
-def test_hostile_arguments_get_an_error_or_a_result(connection: Connection, topic: TopicState) -> None:
+def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnection, topic: TopicState) -> None:
     """An exception in a handler would close the connection, and raise `OutcomeUnknownError` here."""
     numbers = [-1, 0, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), float("nan"), True, None]
     texts = ["", "\0", "é" * 30_000, "__consumer_offsets", b"", b"\xff" * 1000]
@@ -412,7 +414,7 @@ def test_hostile_arguments_get_an_error_or_a_result(connection: Connection, topi
                 assert one not in malformed or isinstance(error, InvalidRequestError)  # noqa: PT017
 
 
-def test_too_many_items_are_refused_by_the_client(connection: Connection) -> None:
+def test_too_many_items_are_refused_by_the_client(connection: ClusterConnection) -> None:
     offsets = {TopicPartition("t" * 249, number): 2**62 for number in range(MAX_ITEMS)}
     with pytest.raises(UnknownTopicError):
         extensions.call(connection, Admin.alter_offsets, "g", offsets)
@@ -429,7 +431,9 @@ def test_new_fields_in_a_result_are_ignored() -> None:
             signature.decode_result(unreadable)
 
 
-def test_each_method_needs_its_permission(store: kafkalite.Store, connection: Connection, topic: TopicState) -> None:
+def test_each_method_needs_its_permission(
+    store: kafkalite.Store, connection: ClusterConnection, topic: TopicState
+) -> None:
     store.topic("t").alter(retention_ms=5, delete_retention_ms=5)
     store.admin.alter_offsets("g", {T0: 0})
     store.admin.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
@@ -466,14 +470,16 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
                 connection.versions()
 
 
-def test_stats_have_the_lag_of_a_backup(connection: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stats_have_the_lag_of_a_backup(connection: ClusterConnection, monkeypatch: pytest.MonkeyPatch) -> None:
     for lag in ((None, None), (0.0, 0), (1.5, 4096)):
         monkeypatch.setattr(upload_state, "lag", lambda *_, lag=lag: lag)
         found = extensions.call(connection, Admin.stats)
         assert (found.backup_lag_seconds, found.backup_lag_bytes) == lag
 
 
-def test_only_topics_that_the_client_may_describe_are_listed(store: kafkalite.Store, connection: Connection) -> None:
+def test_only_topics_that_the_client_may_describe_are_listed(
+    store: kafkalite.Store, connection: ClusterConnection
+) -> None:
     for name in ("b", "hidden", "a"):
         catalog_changes.create_topic(engine_of(store), name, 1, {})
     assert extensions.call(connection, Topics.names) == ["a", "b", "hidden", "t"]

@@ -261,7 +261,7 @@ def test_a_deposed_leader_cannot_settle_what_was_sent_to_its_successor(
     commit = Commit([append(topic, b"x")])
     writer._flight(commit, None, 0).leader_epoch = 7  # as after an attempt there
     if not is_retried:
-        writer._give_up([writer._flights[commit]], "no response")
+        writer._mark_in_doubt([writer._flights[commit]], "no response")
     with no_retries(), pytest.raises(KafkaTimeoutError, match="has been deposed"):
         writer.commit_all([commit], TIMEOUT) if is_retried else writer.settle(TIMEOUT)
     assert values(store) == []

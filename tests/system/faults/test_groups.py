@@ -21,7 +21,7 @@ import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import groups
-from kafkalite.local.groups.heartbeat import members_of_store
+from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.system import disk
 from tests.default.local.groups.kit import FIRST, PATIENCE_S, filled, member_files, next_offset, offsets
 from tests.default.storage.kit import Killed, abandon, copied
@@ -110,7 +110,7 @@ def child() -> Iterator[Callable[..., Child]]:
 
 def forget(store: kafkalite.Store, crash: Crash) -> None:
     """The process is gone, with all that it had."""
-    known = members_of_store(engine_of(store))
+    known = heartbeat_service(engine_of(store))
     abandon(store)
     known._members.clear()
     for group in [one for one in gc.get_objects() if isinstance(one, kafkalite.ConsumerGroup)]:
@@ -213,7 +213,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         crash = Crash(at, path)
         with crash:
             try:
-                members_of_store(engine_of(store)).remove_dead_members()
+                heartbeat_service(engine_of(store)).remove_dead_members()
             except Killed:
                 assert crash.struck
         forget(store, crash)

@@ -7,7 +7,7 @@ import pytest
 from kafkalite.backend import Topics
 from kafkalite.protocol.api import Api
 from kafkalite.protocol.apis.commit import COMMIT
-from kafkalite.remote.connection import Link
+from kafkalite.remote.connection import BrokerLink
 from kafkalite.remote.native import extensions
 from tests.default.remote.test_extensions import TIMEOUT, conditional, connected, writer_of
 from tests.kit.manual_clock import until
@@ -20,9 +20,9 @@ def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytes
     hosts.start("abc")
     until(lambda: not hosts.problems())
     stopped: list[str] = []
-    call = Link.call
+    call = BrokerLink.call
 
-    def lose_the_leader(link: Link, api: Api, request: Any, *arguments: Any, **named: Any) -> Any:
+    def lose_the_leader(link: BrokerLink, api: Api, request: Any, *arguments: Any, **named: Any) -> Any:
         response = call(link, api, request, *arguments, **named)
         if api is COMMIT and not stopped and response.results and response.results[0].failure is None:
             stopped.extend(name for name, port in hosts.ports.items() if port == link.address[1])
@@ -30,7 +30,7 @@ def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytes
             raise ConnectionResetError
         return response
 
-    monkeypatch.setattr(Link, "call", lose_the_leader)
+    monkeypatch.setattr(BrokerLink, "call", lose_the_leader)
     with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
         topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
         commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]

@@ -8,15 +8,15 @@ from kafkalite.local.groups.state_machine import (
     Event,
     Fence,
     Gone,
-    Group,
     GroupError,
+    GroupStateMachine,
     Install,
     Join,
     Leave,
+    MemberRemoved,
     NeedsTarget,
     Output,
     Owns,
-    Removed,
     Tick,
     TopicsChanged,
 )
@@ -27,7 +27,7 @@ class GroupScript:
     """A group, the topics there are, and a clock: partitions are written `orders-0` here, log ids inside."""
 
     def __init__(self) -> None:
-        self.group = Group("g")
+        self.group = GroupStateMachine("g")
         self.topics: dict[str, list[int]] = {}
         self.names: dict[int, str] = {}
         self.now_ms = 0
@@ -93,7 +93,7 @@ class GroupScript:
     def do_assign(self, command: Command) -> str:
         """assign [epoch=N]: compute the target by the strategy that the members chose, and install it."""
         name = self.group.assignor("cooperative-sticky")
-        target = assign(name, self.group.wants(), self.topics)
+        target = assign(name, self.group.subscriptions(), self.topics)
         return f"by {name}\n" + self._told(Install(int(command.options.get("epoch", self.group.epoch)), target))
 
     def do_install(self, command: Command) -> str:
@@ -117,7 +117,9 @@ class GroupScript:
         old = self.group
         for member in old.members.values():
             member.deadline_ms = None
-        self.group = Group.load("g", old.epoch, old.target_epoch, old.members.values(), old.target, self.now_ms)
+        self.group = GroupStateMachine.load(
+            "g", old.epoch, old.target_epoch, old.members.values(), old.target, self.now_ms
+        )
         return f"next deadline {self.group.next_deadline()}"
 
     def do_group(self, _command: Command) -> str:
@@ -142,7 +144,7 @@ class GroupScript:
             case Assigned(member_id, epoch, assigned, revoking):
                 sets = {"assigned": assigned} | ({"revoking": revoking} if revoking else {})
                 return f"-> {member_id} at {epoch}{self._sets(**sets)}"
-            case Removed(member_id, why, owned):
+            case MemberRemoved(member_id, why, owned):
                 return f"-> {member_id} removed ({why}){self._sets(**({'owned': owned} if owned else {}))}"
             case NeedsTarget(epoch):
                 return f"-> needs a target for epoch {epoch}"

@@ -1,9 +1,9 @@
 """A consumer group and its clients from a seed: everything that may happen to them, in any order.
 
 Each client has in hand what it was told to use, hears the group's word late or never, gives up slowly, dies, stops,
-comes back. Targets are computed, installed late, or lost. After every event the group must be sound (`Group.check`,
-which is invariant 5, and what is said in `World.judge`); when the storm is over the group must come to rest with every
-partition of every subscribed topic in somebody's hand.
+comes back. Targets are computed, installed late, or lost. After every event the group must be sound
+(`GroupStateMachine.check`, which is invariant 5, and what is said in `World.judge`); when the storm is over the group
+must come to rest with every partition of every subscribed topic in somebody's hand.
 """
 
 import random
@@ -13,22 +13,22 @@ from kafkalite.local.groups.assignors import assign
 from kafkalite.local.groups.state_machine import (
     NONE,
     TRANSITIONS,
+    ConsumerGroupMember,
     Event,
     Fence,
     Gone,
-    Group,
     GroupError,
     GroupState,
+    GroupStateMachine,
     Install,
     Join,
     Leave,
-    Member,
+    MemberPhase,
+    MemberState,
     NeedsTarget,
     Output,
     Owns,
     Partitions,
-    Phase,
-    State,
     Tick,
     TopicsChanged,
 )
@@ -61,14 +61,14 @@ class World:
     """One group and all that befalls it; `seen` are the table's entries that were taken."""
 
     seed: int
-    group: Group = field(default_factory=lambda: Group("g"))
+    group: GroupStateMachine = field(default_factory=lambda: GroupStateMachine("g"))
     now_ms: int = 0
     clients: dict[str, Client] = field(default_factory=dict)
     dead: list[str] = field(default_factory=list)
     topics: dict[str, list[int]] = field(default_factory=dict)
     computed: list[Install] = field(default_factory=list)
     story: list[str] = field(default_factory=list)
-    seen: set[tuple[Phase, type[Event] | None, Phase]] = field(default_factory=set)
+    seen: set[tuple[MemberPhase, type[Event] | None, MemberPhase]] = field(default_factory=set)
     made: int = 0
     refused: int = 0
 
@@ -224,7 +224,7 @@ class World:
 
     def compute(self) -> None:
         if self.group.members:
-            target = assign(self.group.assignor("cooperative-sticky"), self.group.wants(), self.topics)
+            target = assign(self.group.assignor("cooperative-sticky"), self.group.subscriptions(), self.topics)
             self.computed.append(Install(self.group.epoch, target))
 
     def install(self) -> None:
@@ -257,8 +257,8 @@ class World:
                 client.in_hand -= gone
             for member in self.group.members.values():
                 member.assigned, member.revoking = member.assigned - gone, member.revoking - gone
-                if member.state is State.UNREVOKED_PARTITIONS and not member.revoking:
-                    member.state = State.STABLE
+                if member.state is MemberState.UNREVOKED_PARTITIONS and not member.revoking:
+                    member.state = MemberState.STABLE
             self.group.target = {name: target - gone for name, target in self.group.target.items()}
             self.computed = [  # `group_log.load` also drops deleted partitions from a target that is installed later
                 Install(one.epoch, {name: target - gone for name, target in one.target.items()})
@@ -309,7 +309,7 @@ class World:
     def violation(self, what: str) -> ViolationError:
         return ViolationError("\n".join([f"seed {self.seed}: {what}", *self.story[-12:], str(self.group.describe())]))
 
-    def judge(self, event: Event, before: dict[str, Member], outputs: list[Output]) -> None:
+    def judge(self, event: Event, before: dict[str, ConsumerGroupMember], outputs: list[Output]) -> None:
         problems = self.group.check()
         problems += self.in_hand_problems()
         for name in before.keys() & self.group.members.keys():
@@ -332,7 +332,7 @@ class World:
             holders |= dict.fromkeys(client.in_hand, name)
         return found
 
-    def leaving_problems(self, event: Event, before: Member, after: Member) -> list[str]:
+    def leaving_problems(self, event: Event, before: ConsumerGroupMember, after: ConsumerGroupMember) -> list[str]:
         """What stays in the target never leaves; what is to be given up leaves by the member's own word."""
         name, existing = after.member_id, self.existing()
         target = self.group.target.get(name, NONE)
@@ -345,12 +345,12 @@ class World:
             found.append(f"{before.owned - after.owned} were taken from {name}")
         return found
 
-    def note(self, event: Event, before: dict[str, Member]) -> None:
+    def note(self, event: Event, before: dict[str, ConsumerGroupMember]) -> None:
         subject = getattr(event, "member_id", None)
         for name in before.keys() | self.group.members.keys():
-            was = before[name].phase if name in before else Phase.ABSENT
+            was = before[name].phase if name in before else MemberPhase.ABSENT
             member = self.group.members.get(name)
-            after = Phase.ABSENT if member is None else member.phase
+            after = MemberPhase.ABSENT if member is None else member.phase
             self.seen.add((was, type(event) if subject in (None, name) else None, after))
 
     # Calm
@@ -369,7 +369,7 @@ class World:
                 if missing := {*self.topics.get(topic, ())} - owners.keys():
                     raise self.violation(f"nobody has {missing} of {topic}")
         for one, name in owners.items():
-            wanted = self.group.members[name].wanted
+            wanted = self.group.members[name].subscribed_topics
             if not any(one in ids for topic, ids in self.topics.items() if topic in wanted):
                 raise self.violation(f"{name} has {one}, which it does not want")
 

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kafkalite.errors import ConfigError
-from kafkalite.local.groups.assignors import ASSIGNORS, Assignments, Wants, assign, named
+from kafkalite.local.groups.assignors import ASSIGNORS, Assignments, MemberSubscription, assign, resolve_assignor
 
 Topics = Mapping[str, Sequence[int]]
 Named = Mapping[str, str]
@@ -35,7 +35,7 @@ def made(strategy: str, topics: Topics, **members: str) -> Named:
     wants = {}
     for member, text in members.items():
         subscribed, owned, instance = (*text.split("/"), "", "")[:3]
-        wants[member] = Wants(tuple(subscribed.split()), ids(owned, topics), instance or None)
+        wants[member] = MemberSubscription(tuple(subscribed.split()), ids(owned, topics), instance or None)
     return names(assign(strategy, wants, topics), topics)
 
 
@@ -156,7 +156,7 @@ def test_sticky_gives_away_of_all_topics_alike_as_kafka() -> None:
     everything = ("t1", "t2")
     found: Assignments = {"c1": frozenset(topics["t1"] + topics["t2"])}
     for members, count in [(("c1", "c2"), 6), (("c1", "c2", "c3", "c4"), 3), (("c3", "c4"), 6)]:
-        wants = {name: Wants(everything, found.get(name, frozenset())) for name in members}
+        wants = {name: MemberSubscription(everything, found.get(name, frozenset())) for name in members}
         found = assign("sticky", wants, topics)
         assert {len(owned.intersection(ids)) for owned in found.values() for ids in topics.values()} == {count}
 
@@ -179,7 +179,7 @@ def test_sticky_gives_a_newcomer_no_more_than_its_share_at_once() -> None:
 # Properties
 
 
-def balance_problem(assignment: Assignments, wants: Mapping[str, Wants], topics: Topics) -> str | None:
+def balance_problem(assignment: Assignments, wants: Mapping[str, MemberSubscription], topics: Topics) -> str | None:
     """A path along which a member could give to one that has two less."""
     topic_of = {one: topic for topic, ids in topics.items() for one in ids}
     gives = {
@@ -200,7 +200,7 @@ COUNTS = st.dictionaries(st.sampled_from("abcdef"), st.integers(0, 7), max_size=
 
 
 @st.composite
-def worlds(draw: st.DrawFn, equal: bool = False) -> tuple[dict[str, Wants], dict[str, list[int]]]:
+def worlds(draw: st.DrawFn, equal: bool = False) -> tuple[dict[str, MemberSubscription], dict[str, list[int]]]:
     topics = topics_of(**draw(COUNTS))
     subscription = st.frozensets(st.sampled_from([*topics, "absent"]))
     same = draw(subscription)
@@ -212,7 +212,7 @@ def worlds(draw: st.DrawFn, equal: bool = False) -> tuple[dict[str, Wants], dict
         had = draw(owned) & left
         left -= had
         instance = draw(st.none() | st.just(f"i{9 - number}"))
-        wants[f"m{number}"] = Wants(same if equal else draw(subscription), had, instance)
+        wants[f"m{number}"] = MemberSubscription(same if equal else draw(subscription), had, instance)
     return wants, topics
 
 
@@ -223,7 +223,7 @@ FEW = settings(max_examples=60, deadline=None, derandomize=True)
 @FEW
 @given(world=worlds())
 def test_every_partition_goes_to_one_subscriber(
-    strategy: str, world: tuple[dict[str, Wants], dict[str, list[int]]]
+    strategy: str, world: tuple[dict[str, MemberSubscription], dict[str, list[int]]]
 ) -> None:
     wants, topics = world
     assignment = ASSIGNORS[strategy](wants, topics)
@@ -239,7 +239,7 @@ def test_every_partition_goes_to_one_subscriber(
 @FEW
 @given(world=worlds())
 def test_sticky_is_balanced_whatever_the_subscriptions(
-    world: tuple[dict[str, Wants], dict[str, list[int]]],
+    world: tuple[dict[str, MemberSubscription], dict[str, list[int]]],
 ) -> None:
     wants, topics = world
     assert balance_problem(assign("sticky", wants, topics), wants, topics) is None
@@ -247,16 +247,20 @@ def test_sticky_is_balanced_whatever_the_subscriptions(
 
 @FEW
 @given(world=worlds())
-def test_sticky_leaves_a_balanced_assignment_alone(world: tuple[dict[str, Wants], dict[str, list[int]]]) -> None:
+def test_sticky_leaves_a_balanced_assignment_alone(
+    world: tuple[dict[str, MemberSubscription], dict[str, list[int]]],
+) -> None:
     wants, topics = world
     first = assign("sticky", wants, topics)
-    again = {name: Wants(member.topics, first[name], member.instance_id) for name, member in wants.items()}
+    again = {name: MemberSubscription(member.topics, first[name], member.instance_id) for name, member in wants.items()}
     assert assign("sticky", again, topics) == first
 
 
 @FEW
 @given(world=worlds(equal=True))
-def test_sticky_moves_no_more_than_balance_demands(world: tuple[dict[str, Wants], dict[str, list[int]]]) -> None:
+def test_sticky_moves_no_more_than_balance_demands(
+    world: tuple[dict[str, MemberSubscription], dict[str, list[int]]],
+) -> None:
     wants, topics = world
     assignment = assign("sticky", wants, topics)
     counts = sorted(map(len, assignment.values()))
@@ -271,12 +275,16 @@ def test_sticky_moves_no_more_than_balance_demands(world: tuple[dict[str, Wants]
 @FEW
 @given(world=worlds(equal=True), data=st.data())
 def test_sticky_a_member_that_leaves_moves_its_own_partitions_only(
-    world: tuple[dict[str, Wants], dict[str, list[int]]], data: st.DataObject
+    world: tuple[dict[str, MemberSubscription], dict[str, list[int]]], data: st.DataObject
 ) -> None:
     wants, topics = world
     before = assign("sticky", wants, topics)
     left = data.draw(st.sampled_from(sorted(wants)))
-    stay = {name: Wants(one.topics, before[name], one.instance_id) for name, one in wants.items() if name != left}
+    stay = {
+        name: MemberSubscription(one.topics, before[name], one.instance_id)
+        for name, one in wants.items()
+        if name != left
+    }
     after = assign("sticky", stay, topics)
     assert all(after[name] >= before[name] for name in stay)
 
@@ -284,12 +292,12 @@ def test_sticky_a_member_that_leaves_moves_its_own_partitions_only(
 @FEW
 @given(world=worlds(equal=True))
 def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
-    world: tuple[dict[str, Wants], dict[str, list[int]]],
+    world: tuple[dict[str, MemberSubscription], dict[str, list[int]]],
 ) -> None:
     wants, topics = world
     before = assign("sticky", wants, topics)
-    grown = {name: Wants(one.topics, before[name], one.instance_id) for name, one in wants.items()}
-    grown["new"] = Wants(wants["m0"].topics)
+    grown = {name: MemberSubscription(one.topics, before[name], one.instance_id) for name, one in wants.items()}
+    grown["new"] = MemberSubscription(wants["m0"].topics)
     after = assign("sticky", grown, topics)
     moved = {one for name in wants for one in before[name] - after[name]}
     assert moved == after["new"]
@@ -301,20 +309,20 @@ def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
 
 def test_an_unknown_name_is_answered_with_the_nearest() -> None:
     with pytest.raises(ConfigError, match="did you mean 'cooperative-sticky'"):
-        named("cooperative_stiky")
+        resolve_assignor("cooperative_stiky")
     with pytest.raises(ConfigError, match="'zebra': there are range, roundrobin, sticky, cooperative-sticky"):
-        named("zebra")
+        resolve_assignor("zebra")
 
 
-def first_takes_all(wants: Mapping[str, Wants], topics: Topics) -> Assignments:
+def first_takes_all(wants: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     return {min(wants): frozenset(one for ids in topics.values() for one in ids)}
 
 
 def test_a_function_of_ones_own_is_named_by_its_place() -> None:
-    name, function = named(first_takes_all)
+    name, function = resolve_assignor(first_takes_all)
     assert name.endswith("test_assignors.first_takes_all")
     assert function is first_takes_all
-    wants = {"a": Wants(("t",)), "b": Wants(("t",))}
+    wants = {"a": MemberSubscription(("t",)), "b": MemberSubscription(("t",))}
     assert assign(first_takes_all, wants, {"t": [5, 6]}) == {"a": {5, 6}, "b": frozenset()}
 
 
@@ -330,7 +338,7 @@ def test_a_function_of_ones_own_is_named_by_its_place() -> None:
     ],
 )
 def test_a_function_that_errs_is_told_what_it_did(made_of_it: object, complaint: str) -> None:
-    wants = {"a": Wants(("t",)), "b": Wants(("t", "u"))}
+    wants = {"a": MemberSubscription(("t",)), "b": MemberSubscription(("t", "u"))}
     with pytest.raises(ConfigError, match=complaint):
         assign(lambda *_: made_of_it, wants, {"t": [5, 6], "u": [7], "v": [8]})  # type: ignore[arg-type, return-value]
 

@@ -9,8 +9,8 @@ import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.local.groups.group_log import Loaded, TopicLookup, committed, groups, load, members_of
-from kafkalite.local.groups.state_machine import Group, Install, Join, Leave
+from kafkalite.local.groups.group_log import LoadedGroup, TopicLookup, committed, groups, load, members_of
+from kafkalite.local.groups.state_machine import GroupStateMachine, Install, Join, Leave
 from kafkalite.storage import internal_logs
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
@@ -26,9 +26,9 @@ def store(layout: Path | str, open_store: OpenStore) -> Store:
     return open_store(layout, durability="none")
 
 
-def loaded(store: Store, group_id: str = "g") -> Loaded:
+def loaded(store: Store, group_id: str = "g") -> LoadedGroup:
 
-    def read(snapshot: Snapshot) -> Loaded:
+    def read(snapshot: Snapshot) -> LoadedGroup:
         found = load(snapshot, group_id, engine_of(store).member_files)
         found.changes()  # reads the topics that it needs while it can
         return found
@@ -60,7 +60,7 @@ def join(name: str, *topics: str, **fields: Any) -> Join:
     )  # fmt: skip
 
 
-def facts(group: Group) -> dict[str, Any]:
+def facts(group: GroupStateMachine) -> dict[str, Any]:
     """What must come back: all but deadlines, which are volatile."""
     return group.describe()
 

@@ -11,7 +11,7 @@ import pytest
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
-from kafkalite.local.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, Heartbeat, members_of_store
+from kafkalite.local.groups.heartbeat import LATE_MS, PROBE_SECONDS, QUIET_MS, HeartbeatService, heartbeat_service
 from kafkalite.local.groups.member import Membership
 from kafkalite.storage.engine import Engine
 from kafkalite.system import background, clock, disk
@@ -69,7 +69,7 @@ def noticed(engine: Engine, ring: list[Other]) -> list[bool]:
     now = clock.boot_ms()
     for other in ring:
         other.beats(now)
-    Heartbeat(engine)._probe(now)
+    HeartbeatService(engine)._probe(now)
     return [other.file.name not in engine.member_files.names() for other in ring]
 
 
@@ -235,16 +235,16 @@ def test_a_change_during_a_look_is_looked_up_again(
         member.needs_refresh = True  # as the member's own thread says when it sees the change
 
     monkeypatch.setattr(member, "refresh", look_late)
-    members_of_store(member._engine)._refresh(member)
+    heartbeat_service(member._engine)._refresh(member)
     assert member.needs_refresh
 
 
 def test_of_two_deadlines_the_older_one_is_not_kept(pair: tuple[Store, Group, Group]) -> None:
     member = member_of(pair[1])
     member.needs_refresh = False
-    member.record_deadline(5, member.deadline_seen + 1)
+    member.record_deadline(5, member.deadline_version + 1)
     assert not member.needs_refresh
-    member.record_deadline(None, member.deadline_seen - 1)
+    member.record_deadline(None, member.deadline_version - 1)
     assert member.needs_refresh
 
 
@@ -323,7 +323,7 @@ def test_the_background_thread_commits_when_the_member_waits(tmp_path: Path, ope
 def test_a_member_that_asks_for_records_with_equal_offsets_is_at_work(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     with store.consumer_group("g", filled(store, 1, partitions=2), enable_auto_commit=False) as group:
-        heartbeat, member = members_of_store(engine_of(store)), member_of(group)
+        heartbeat, member = heartbeat_service(engine_of(store)), member_of(group)
         heartbeat.remove(member)  # only this test looks after it
         for partition in group.assignment:
             assert offsets(group.poll(1, timeout=0)) == [0], partition

@@ -16,8 +16,8 @@ from kafkalite import Topic, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, FencedMemberError, UnknownTopicError
 from kafkalite.local.groups.assignment import OwnedPartitions
-from kafkalite.local.groups.heartbeat import members_of_store
-from kafkalite.local.groups.step import Stepped
+from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.step import StepResult
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import (
@@ -365,7 +365,7 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
 
         def judge_in(hours: int) -> None:
             """As the background thread does, so many hours later."""
-            members_of_store(engine_of(store))._check_poll_interval(
+            heartbeat_service(engine_of(store))._check_poll_interval(
                 member, clock.boot_ms() + hours * 3_600_000, is_late=False
             )
 
@@ -629,11 +629,11 @@ def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(s
     """A thread may stand still between its commit and what it does behind it."""
     topic = filled(store, 5, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        with patch.object(Stepped, "settle", autospec=True) as late, store.consumer_group("g", topic):
+        with patch.object(StepResult, "settle", autospec=True) as late, store.consumer_group("g", topic):
             pass
         assert len(list(group.records(max_records=10))) == 10
         for call in late.call_args_list:
-            Stepped.settle(*call.args)
+            StepResult.settle(*call.args)
     with store.consumer_group("g", topic) as group:
         assert list(group.records()) == []
 

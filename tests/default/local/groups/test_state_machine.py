@@ -5,31 +5,31 @@ from typing import get_args
 
 import pytest
 
-from kafkalite.local.groups.assignors import Wants
+from kafkalite.local.groups.assignors import MemberSubscription
 from kafkalite.local.groups.state_machine import (
     NONE,
     TARGET_TIMEOUT_MS,
     TRANSITIONS,
     Assigned,
+    ConsumerGroupMember,
     Event,
     Fence,
     Gone,
-    Group,
     GroupError,
     GroupState,
+    GroupStateMachine,
     Install,
     Join,
     Leave,
-    Member,
+    MemberPhase,
+    MemberRemoved,
+    MemberState,
     NeedsTarget,
     Output,
     Owns,
-    Phase,
-    Removed,
-    State,
     Tick,
     TopicsChanged,
-    picture,
+    state_diagram,
 )
 from tests.kit.golden import compare
 
@@ -38,9 +38,9 @@ def parts(*ids: int) -> frozenset[int]:
     return frozenset(ids)
 
 
-def group_of(**targets: frozenset[int]) -> Group:
+def group_of(**targets: frozenset[int]) -> GroupStateMachine:
     """Members who subscribe `t` and have reached their targets."""
-    group = Group("g")
+    group = GroupStateMachine("g")
     for name in targets:
         group.step(Join(name, ("t",), rebalance_timeout_ms=500), 0)
     group.step(Install(group.epoch, targets), 0)
@@ -49,7 +49,7 @@ def group_of(**targets: frozenset[int]) -> Group:
     return group
 
 
-def retarget(group: Group, **targets: frozenset[int]) -> None:
+def retarget(group: GroupStateMachine, **targets: frozenset[int]) -> None:
     """A new epoch, and a target for it."""
     group.step(TopicsChanged(frozenset(range(100))), 0)
     group.step(Install(group.epoch, targets), 0)
@@ -60,19 +60,19 @@ def retarget(group: Group, **targets: frozenset[int]) -> None:
 
 
 def test_every_event_is_in_the_table_for_every_phase_or_is_refused() -> None:
-    rows = {(phase, event) for phase in Phase for event in get_args(Event)}
+    rows = {(phase, event) for phase in MemberPhase for event in get_args(Event)}
     about_members = {Join, Leave, Gone, Fence, Owns}
     missing = {(phase, event) for phase, event in rows - TRANSITIONS.keys() if event in about_members}
-    assert missing == {(Phase.ABSENT, event) for event in about_members - {Join}} | {(Phase.AWAY, Owns)}
-    assert TRANSITIONS.keys() - rows == {(phase, None) for phase in Phase if phase is not Phase.ABSENT}
-    assert set(Group.HANDLERS) == set(get_args(Event))
+    assert missing == {(MemberPhase.ABSENT, event) for event in about_members - {Join}} | {(MemberPhase.AWAY, Owns)}
+    assert TRANSITIONS.keys() - rows == {(phase, None) for phase in MemberPhase if phase is not MemberPhase.ABSENT}
+    assert set(GroupStateMachine.HANDLERS) == set(get_args(Event))
 
 
 def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
-    class Hasty(Group):
+    class Hasty(GroupStateMachine):
         def _settle_all(self, now_ms: int) -> list[Output]:
             for member in self.members.values():
-                member.revoking, member.state, member.deadline_ms = NONE, State.STABLE, None
+                member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
             return super()._settle_all(now_ms)
 
     group = group_of(a=parts(1), b=parts())
@@ -83,13 +83,13 @@ def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
 
 
 def test_the_picture_is_drawn_from_the_table() -> None:
-    compare(Path(__file__).with_name("golden") / "picture.mermaid", picture() + "\n")
-    assert picture().count("-->") == sum(
+    compare(Path(__file__).with_name("golden") / "picture.mermaid", state_diagram() + "\n")
+    assert state_diagram().count("-->") == sum(
         len(
             {after for (phase, _), following in TRANSITIONS.items() if phase is before for after in following}
             - {before}
         )
-        for before in Phase
+        for before in MemberPhase
     )
 
 
@@ -166,20 +166,20 @@ def test_a_target_for_an_older_epoch_and_the_same_target_again_are_ignored() -> 
 
 
 def test_a_static_member_that_returns_with_the_same_wishes_leaves_the_epoch() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     group.step(Join("a", ("t", "u"), instance_id="A"), 0)
     group.step(Install(1, {"a": parts(1)}), 0)
     group.step(Gone("a"), 0)
     group.changed.clear()
     assert group.step(Join("b", ("u", "t"), instance_id="A"), 1) == [
-        Removed("a", "replaced", parts()), Assigned("b", 1, parts(1), parts()),
+        MemberRemoved("a", "replaced", parts()), Assigned("b", 1, parts(1), parts()),
     ]  # fmt: skip
     assert (group.epoch, group.changed, group.next_deadline()) == (1, {"a", "b"}, None)
 
 
 def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
     """The new one knows no strategy of the others: the one that is away is still there, with what is its own."""
-    group = Group("g")
+    group = GroupStateMachine("g")
     group.step(Join("a", ("t",), instance_id="A", assignors=("range",)), 0)
     group.step(Join("b", ("t",), assignors=("range",)), 0)
     group.step(Install(2, {"a": parts(1), "b": parts(2)}), 0)
@@ -203,16 +203,18 @@ def test_a_member_may_take_an_instance_id_that_no_other_member_has() -> None:
 
 
 def test_leaving_twice_for_now_prolongs_nothing() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     group.step(Join("a", ("t",), instance_id="A", session_timeout_ms=100), 0)
     group.step(Leave("a", is_final=False), 0)
     group.step(Leave("a", is_final=False), 90)
-    assert group.step(Tick(), 100)[0] == Removed("a", "it did not return within its session timeout of 100 ms", parts())
+    assert group.step(Tick(), 100)[0] == MemberRemoved(
+        "a", "it did not return within its session timeout of 100 ms", parts()
+    )
     assert group.state is GroupState.EMPTY
 
 
 def test_members_whose_time_is_over_together_make_one_new_epoch() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     for name in ("a", "b", "c"):
         group.step(Join(name, ("t",), instance_id=name, session_timeout_ms=100), 0)
     for name in ("a", "b"):
@@ -231,23 +233,23 @@ def test_a_member_is_told_that_its_topic_is_gone() -> None:
 
 
 def test_topics_that_change_do_not_wake_an_empty_group() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     assert group.step(TopicsChanged(parts()), 0) == []
     assert (group.epoch, group.changed) == (0, set())
 
 
 def test_patterns_that_mean_something_else_change_what_the_member_wants() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     group.step(Join("a", ("t", "u1"), patterns=("u.*",), instance_id="A"), 0)
     group.step(TopicsChanged(parts(), {"a": ("t", "u2")}), 0)
-    assert group.wants() == {"a": Wants(frozenset({"t", "u2"}), frozenset(), "A")}
+    assert group.subscriptions() == {"a": MemberSubscription(frozenset({"t", "u2"}), frozenset(), "A")}
 
 
 def test_a_group_whose_topic_went_while_it_was_not_loaded_catches_up_with_the_first_step() -> None:
     """What b waits for, and what a was to give up, is not there any more; nobody else says so."""
-    a = Member("a", ("t",), epoch=3, deadline_ms=7)
-    b = Member("b", ("t",), epoch=4, state=State.UNRELEASED_PARTITIONS)
-    group = Group.load("g", 4, 4, [a, b], {"a": parts(), "b": parts()}, now_ms=0)
+    a = ConsumerGroupMember("a", ("t",), epoch=3, deadline_ms=7)
+    b = ConsumerGroupMember("b", ("t",), epoch=4, state=MemberState.UNRELEASED_PARTITIONS)
+    group = GroupStateMachine.load("g", 4, 4, [a, b], {"a": parts(), "b": parts()}, now_ms=0)
     assert group.step(Owns("b", 4, parts()), 0) == [
         Assigned("a", 4, parts(), parts()), Assigned("b", 4, parts(), parts()),
     ]  # fmt: skip
@@ -262,7 +264,7 @@ def test_an_assignor_is_told_the_target_and_not_what_is_in_hand() -> None:
     """A move that is under way is not undone by the next target."""
     group = group_of(a=parts(1, 2), b=parts())
     retarget(group, a=parts(1), b=parts(2))
-    assert {name: one.owned for name, one in group.wants().items()} == {"a": parts(1), "b": parts(2)}
+    assert {name: one.owned for name, one in group.subscriptions().items()} == {"a": parts(1), "b": parts(2)}
 
 
 @pytest.mark.parametrize(
@@ -275,14 +277,14 @@ def test_an_assignor_is_told_the_target_and_not_what_is_in_hand() -> None:
     ],
 )
 def test_the_strategy_is_a_common_one_that_most_like_best(lists: list[tuple[str, ...]], chosen: str) -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     for number, names in enumerate(lists):
         group.step(Join(f"m{number}", ("t",), assignors=names), 0)
     assert group.assignor("default") == chosen
 
 
 def test_a_new_vote_needs_a_new_target_and_an_idle_change_of_mind_does_not() -> None:
-    group = Group("g")
+    group = GroupStateMachine("g")
     group.step(Join("a", ("t",), assignors=("range",)), 0)
     group.step(Install(1, {}), 0)
     assert group.step(Join("a", ("t",), assignors=("range", "sticky")), 0) == []
@@ -294,24 +296,26 @@ def test_a_new_vote_needs_a_new_target_and_an_idle_change_of_mind_does_not() -> 
 
 def test_a_loaded_group_gives_those_who_owe_something_one_more_interval() -> None:
     members = [
-        Member("a", ("t",), rebalance_timeout_ms=500, epoch=3, state=State.UNREVOKED_PARTITIONS, revoking=parts(1)),
-        Member("b", ("t",), epoch=4, state=State.UNRELEASED_PARTITIONS),
-        Member("c", ("t",), instance_id="C", epoch=-2, session_timeout_ms=200),
-        Member("d", ("t",), instance_id="D", epoch=-2, deadline_ms=9_000),
+        ConsumerGroupMember(
+            "a", ("t",), rebalance_timeout_ms=500, epoch=3, state=MemberState.UNREVOKED_PARTITIONS, revoking=parts(1)
+        ),
+        ConsumerGroupMember("b", ("t",), epoch=4, state=MemberState.UNRELEASED_PARTITIONS),
+        ConsumerGroupMember("c", ("t",), instance_id="C", epoch=-2, session_timeout_ms=200),
+        ConsumerGroupMember("d", ("t",), instance_id="D", epoch=-2, deadline_ms=9_000),
     ]
     target = {"a": parts(), "b": parts(1), "c": parts(), "d": parts(), "left long ago": parts(7)}
-    group = Group.load("g", 5, 4, members, target, now_ms=10_000)
+    group = GroupStateMachine.load("g", 5, 4, members, target, now_ms=10_000)
     assert group.check() == []
     deadlines = {one.member_id: one.deadline_ms for one in group.members.values()}
     assert deadlines == {"a": 10_500, "b": None, "c": 10_200, "d": 9_000}
     assert group.target_deadline_ms == 10_000 + TARGET_TIMEOUT_MS
     assert group.next_deadline() == 9_000
     assert group.changed == set()
-    assert Group.load("g", 5, 4, members, target, 10_000, target_deadline_ms=3).next_deadline() == 3
+    assert GroupStateMachine.load("g", 5, 4, members, target, 10_000, target_deadline_ms=3).next_deadline() == 3
 
 
 def test_an_empty_group_is_loaded_with_its_epoch_and_owes_nothing() -> None:
-    group = Group.load("g", 7, 3, [], {}, now_ms=0)
+    group = GroupStateMachine.load("g", 7, 3, [], {}, now_ms=0)
     assert (group.state, group.next_deadline()) == (GroupState.EMPTY, None)
     assert group.step(Join("a", ("t",)), 0) == [NeedsTarget(8)]
 

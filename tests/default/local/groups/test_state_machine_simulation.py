@@ -2,7 +2,16 @@
 
 from collections.abc import Mapping
 
-from kafkalite.local.groups.state_machine import NONE, Group, Install, Member, Output, Owns, State, Tick
+from kafkalite.local.groups.state_machine import (
+    NONE,
+    ConsumerGroupMember,
+    GroupStateMachine,
+    Install,
+    MemberState,
+    Output,
+    Owns,
+    Tick,
+)
 from tests.default.local.groups.simulation import World
 
 SEEDS = range(1, 121)
@@ -21,34 +30,34 @@ def test_a_storm_installs_a_target_that_was_computed_before_its_topic_went_unhea
 # Canaries: each breaks one rule of the group
 
 
-class TakesBeforeRelease(Group):
+class TakesBeforeRelease(GroupStateMachine):
     """What the target says is taken, whoever has it."""
 
-    def _settle(self, member: Member, owners: dict[int, str], now_ms: int) -> bool:
+    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         return super()._settle(member, {}, now_ms)
 
 
-class ForgetsToRevoke(Group):
+class ForgetsToRevoke(GroupStateMachine):
     """What is not in the target is dropped, and the member not asked."""
 
-    def _settle(self, member: Member, owners: dict[int, str], now_ms: int) -> bool:
+    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         did = super()._settle(member, owners, now_ms)
         if member.revoking:
-            member.revoking, member.state, member.deadline_ms = NONE, State.STABLE, None
+            member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
         return did
 
 
-class StopsTheWorld(Group):
+class StopsTheWorld(GroupStateMachine):
     """The eager protocol: everything is given up before anything is taken."""
 
-    def _settle(self, member: Member, owners: dict[int, str], now_ms: int) -> bool:
+    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         did = super()._settle(member, owners, now_ms)
         if did and member.revoking:
             member.revoking, member.assigned = member.owned, NONE
         return did
 
 
-class WaitsForEver(Group):
+class WaitsForEver(GroupStateMachine):
     """Nobody is fenced for not giving up."""
 
     def _tick(self, event: Tick, now_ms: int) -> list[Output]:
@@ -58,7 +67,7 @@ class WaitsForEver(Group):
         return super()._tick(event, now_ms)
 
 
-class AsksOnce(Group):
+class AsksOnce(GroupStateMachine):
     """A target that nobody computed is not asked for again."""
 
     def _tick(self, event: Tick, now_ms: int) -> list[Output]:
@@ -66,14 +75,14 @@ class AsksOnce(Group):
         return super()._tick(event, now_ms)
 
 
-class BelievesAnOldEpoch(Group):
+class BelievesAnOldEpoch(GroupStateMachine):
     """A target for an epoch that is over is installed."""
 
     def _install(self, event: Install, now_ms: int) -> list[Output]:
         return super()._install(Install(self.epoch, event.target), now_ms)
 
 
-class ReleasesAll(Group):
+class ReleasesAll(GroupStateMachine):
     """A heartbeat that says what it has is taken for one that has given everything up."""
 
     def _owns(self, event: Owns, now_ms: int) -> list[Output]:
@@ -81,7 +90,7 @@ class ReleasesAll(Group):
         return super()._owns(Owns(event.member_id, event.epoch, event.owned and event.owned - member.revoking), now_ms)
 
 
-class RemovesInSilence(Group):
+class RemovesInSilence(GroupStateMachine):
     """Nobody computes a new target when a member is gone."""
 
     def _raise_epoch(self, now_ms: int) -> list[Output]:
@@ -100,16 +109,16 @@ class RemovesInSilence(Group):
             self._is_removing = False
 
 
-class LosesTheStatic(Group):
+class LosesTheStatic(GroupStateMachine):
     """A static member that returns starts with nothing, and its target is forgotten."""
 
-    def _forget(self, member: Member) -> None:
+    def _forget(self, member: ConsumerGroupMember) -> None:
         if member.is_away:
             self.target = dict.fromkeys(self.target, NONE)
         super()._forget(member)
 
 
-CANARIES: Mapping[str, type[Group]] = {
+CANARIES: Mapping[str, type[GroupStateMachine]] = {
     broken.__name__: broken
     for broken in (
         TakesBeforeRelease, ForgetsToRevoke, StopsTheWorld, WaitsForEver, AsksOnce, BelievesAnOldEpoch,
@@ -118,6 +127,6 @@ CANARIES: Mapping[str, type[Group]] = {
 }  # fmt: skip
 
 
-def run_all(kind: type[Group]) -> None:
+def run_all(kind: type[GroupStateMachine]) -> None:
     for seed in SEEDS:
         World(seed, kind("g")).run(EVENTS)

@@ -301,15 +301,15 @@ def test_a_time_within_an_open_transaction_is_its_first_record(tmp_path: Path, e
 def test_lag_is_0_where_no_record_is_left(engine: Engine, topic: TopicState, encode: Encode) -> None:
     """A reader stays before a marker and before aborted records."""
 
-    def lag(offset: int, *, counts_undecided: bool = True) -> int:
+    def lag(offset: int) -> int:
         _, end = log_reader.bounds(engine, topic, [0])[0]
-        return log_reader.lag(engine, topic, 0, offset, end, counts_undecided=counts_undecided)
+        return log_reader.lag(engine, topic, 0, offset, end)
 
     engine.commit(append(b"a", b"b"))
     assert [lag(0), lag(1), lag(2)] == [2, 1, 0]
     wire = Wire(engine, encode, 5)
     wire.send(b"c")
-    assert [lag(2), lag(2, counts_undecided=False), lag(0, counts_undecided=False)] == [1, 0, 3]
+    assert [lag(2), lag(0)] == [1, 3]
     wire.end(control.COMMIT)
     assert [lag(2), lag(3), lag(4)] == [2, 0, 0]
     wire.send(b"d", b"e")

@@ -15,22 +15,22 @@ from kafkalite.local.share_groups.state_machine import (
     Acknowledge,
     Acquire,
     Acquired,
+    AcquisitionLock,
     Archive,
     Archived,
-    Batch,
     Event,
+    ExpireLocks,
     Freed,
-    Gone,
-    Lock,
     LogStart,
     Output,
+    OwnersGone,
+    PartitionSnapshot,
     Postponed,
+    RecordState,
     Refused,
     Resume,
     SharePartition,
-    Snapshot,
-    State,
-    Tick,
+    StoredSpan,
     Trigger,
 )
 from tests.kit import golden
@@ -68,7 +68,7 @@ class Script:
                 return ""
             case "at":
                 self.now_ms = int(words[0])
-                event: Event = Tick()
+                event: Event = ExpireLocks()
             case "acquire":
                 event = Acquire(words[0], int(options["max"]), int(options["end"]), is_fresh="fresh" in words)
             case "accept" | "release" | "return" | "reject" | "skip":
@@ -78,7 +78,7 @@ class Script:
                     words[0], [Acknowledgement(a, b, AcknowledgeType(command.name), delay) for a, b in spans]
                 )
             case "gone":
-                event = Gone(frozenset(words))
+                event = OwnersGone(frozenset(words))
             case "bury":
                 event = Archive([(int(a), int(b)) for a, b in (word.split("-") for word in words)])
             case "resume":
@@ -136,22 +136,22 @@ def test_there_are_scripts() -> None:
 # The table
 
 
-def in_state(state: State) -> SharePartition:
+def in_state(state: RecordState) -> SharePartition:
     """A partition whose record 1 is in that state, between two that others hold, at its last delivery but one."""
     partition = SharePartition(max_delivery_count=3)
-    batches = (Batch(1, 1, State.AVAILABLE if state is State.ACQUIRED else state, 1),)
-    locks = [Lock(0, 0, 1, "other", 10), Lock(2, 2, 1, "other", 10)]
-    locks += [Lock(1, 1, 1, "a", 10)] if state is State.ACQUIRED else []
-    partition.restore(Snapshot(0, batches if state not in DONE else (Batch(1, 1, state, 0),)), locks)
+    batches = (StoredSpan(1, 1, RecordState.AVAILABLE if state is RecordState.ACQUIRED else state, 1),)
+    locks = [AcquisitionLock(0, 0, 1, "other", 10), AcquisitionLock(2, 2, 1, "other", 10)]
+    locks += [AcquisitionLock(1, 1, 1, "a", 10)] if state is RecordState.ACQUIRED else []
+    partition.restore(PartitionSnapshot(0, batches if state not in DONE else (StoredSpan(1, 1, state, 0),)), locks)
     assert partition.check() == []
     assert partition.spans[1].state is state
     return partition
 
 
-@pytest.mark.parametrize("state", State)
+@pytest.mark.parametrize("state", RecordState)
 @pytest.mark.parametrize("acknowledge_type", sorted(AcknowledgeType))
 def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(
-    state: State, acknowledge_type: AcknowledgeType
+    state: RecordState, acknowledge_type: AcknowledgeType
 ) -> None:
     partition = in_state(state)
     outputs = step(partition, Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5)
@@ -161,8 +161,8 @@ def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(
     assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is expected
 
 
-@pytest.mark.parametrize("state", State)
-def test_nobody_says_anything_about_what_another_holds(state: State) -> None:
+@pytest.mark.parametrize("state", RecordState)
+def test_nobody_says_anything_about_what_another_holds(state: RecordState) -> None:
     partition = in_state(state)
     before = partition.spans
     for acknowledge_type in AcknowledgeType:
@@ -179,8 +179,8 @@ def test_every_row_of_the_table_is_reached() -> None:
         partition = in_state(state)
         events: dict[Trigger, tuple[Event, int]] = {
             Trigger.ACQUIRE: (Acquire("a", 1, 3), 5),
-            Trigger.TIME_OUT: (Tick(), 10),
-            Trigger.ABANDON: (Gone(frozenset("a")), 5),
+            Trigger.TIME_OUT: (ExpireLocks(), 10),
+            Trigger.ABANDON: (OwnersGone(frozenset("a")), 5),
             Trigger.ARCHIVE: (Archive([(1, 1)]), 5),
             Trigger.POSTPONE: (Acknowledge("a", [Acknowledgement(1, 1, AcknowledgeType.RELEASE, 100)]), 5),
             Trigger.RESUME: (Resume(1, 1, 1), 5),
@@ -189,7 +189,7 @@ def test_every_row_of_the_table_is_reached() -> None:
             partition.max_delivery_count = 1
         event, now_ms = events.get(acknowledge_type, (Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5))
         if acknowledge_type is Trigger.EXHAUST:
-            event = Tick()
+            event = ExpireLocks()
         partition.step(event, now_ms)
         assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is target, (
             state,
@@ -208,7 +208,7 @@ def test_ten_thousand_records_are_one_span_and_their_acceptance_moves_the_start(
     assert acquired == Acquired(0, 9999, 1, 30_000)
     assert len(partition.spans) == 1
     assert step(partition, accept(0, 9999)) == []
-    assert (partition.start_offset, partition.spans, partition.snapshot()) == (10_000, [], Snapshot(10_000))
+    assert (partition.start_offset, partition.spans, partition.snapshot()) == (10_000, [], PartitionSnapshot(10_000))
 
 
 def test_window_does_not_grow_beyond_its_spans_until_old_records_are_done() -> None:
@@ -227,16 +227,17 @@ def test_window_does_not_grow_beyond_its_spans_until_old_records_are_done() -> N
 
 def test_lower_limit_of_another_member_archives_what_was_delivered_as_often() -> None:
     partition = SharePartition(max_delivery_count=2)
-    partition.restore(Snapshot(0, (Batch(0, 4, State.AVAILABLE, 4),)))
+    partition.restore(PartitionSnapshot(0, (StoredSpan(0, 4, RecordState.AVAILABLE, 4),)))
     assert partition.is_available(5, 0)
     assert step(partition, Acquire("a", 5, 5)) == []
-    assert [span.state for span in partition.archiving()] == [State.ARCHIVING]
+    assert [span.state for span in partition.archiving()] == [RecordState.ARCHIVING]
 
 
 def test_lock_counts_only_where_the_snapshot_has_an_available_record() -> None:
     partition = SharePartition()
     partition.restore(
-        Snapshot(2, (Batch(4, 5, State.ACKNOWLEDGED, 0),)), [Lock(0, 7, 1, "a", 10), Lock(9, 9, 2, "b", 20)]
+        PartitionSnapshot(2, (StoredSpan(4, 5, RecordState.ACKNOWLEDGED, 0),)),
+        [AcquisitionLock(0, 7, 1, "a", 10), AcquisitionLock(9, 9, 2, "b", 20)],
     )
     assert partition.check() == []
     assert [(span.first, span.last, span.state.name) for span in partition.spans] == [
@@ -247,7 +248,7 @@ def test_lock_counts_only_where_the_snapshot_has_an_available_record() -> None:
 
 @pytest.mark.parametrize("damage", ["overlap", "owner", "done", "fresh", "alike", "deadline", "count"])
 def test_check_finds_what_is_wrong(damage: str) -> None:
-    partition = in_state(State.ACQUIRED)
+    partition = in_state(RecordState.ACQUIRED)
     spans = partition.spans
     match damage:
         case "overlap":
@@ -255,9 +256,9 @@ def test_check_finds_what_is_wrong(damage: str) -> None:
         case "owner":
             spans[1] = spans[1]._replace(owner="")
         case "done":
-            spans[0] = spans[0]._replace(state=State.ACKNOWLEDGED, owner="", until_ms=0)
+            spans[0] = spans[0]._replace(state=RecordState.ACKNOWLEDGED, owner="", until_ms=0)
         case "fresh":
-            spans[-1] = spans[-1]._replace(state=State.AVAILABLE, owner="", delivery_count=0, until_ms=0)
+            spans[-1] = spans[-1]._replace(state=RecordState.AVAILABLE, owner="", delivery_count=0, until_ms=0)
         case "alike":
             spans[1] = spans[1]._replace(owner="other")
         case "deadline":
@@ -275,7 +276,7 @@ def test_unfinished_counts_what_is_not_done_before_an_offset() -> None:
 
 
 def test_describe_is_plain_data() -> None:
-    assert in_state(State.ACQUIRED).describe() == {
+    assert in_state(RecordState.ACQUIRED).describe() == {
         "start offset": 0, "end offset": 3,
         "spans": [
             {"first": 0, "last": 0, "state": "ACQUIRED", "deliveries": 1, "owner": "other", "until": 10},
@@ -301,8 +302,8 @@ class World:
         self.loses_locks = loses_locks
         self.end = self.random.choice([1, 40, 400])
         self.now_ms = 1
-        self.snapshot = Snapshot(0)
-        self.locks: list[Lock] = []
+        self.snapshot = PartitionSnapshot(0)
+        self.locks: list[AcquisitionLock] = []
         self.hands: dict[str, dict[int, int]] = {name: {} for name in "abcd"}
         """Per member its records, and until when it has them."""
         self.deliveries: Counter[int] = Counter()
@@ -382,11 +383,11 @@ class World:
                 self.now_ms += self.random.choice([0, self.timeout_ms])
                 self.say(owner, sorted({*some, self.random.randrange(self.end)}), AcknowledgeType.ACCEPT)
             case 8:
-                self.step(Gone(frozenset({owner})))
+                self.step(OwnersGone(frozenset({owner})))
                 hand.clear()
             case 9:
                 self.now_ms += self.random.choice([1, 100, 400])
-                self.step(Tick())
+                self.step(ExpireLocks())
             case 10:
                 self.bury()
                 self.resume()
@@ -413,7 +414,7 @@ class World:
         """Now one member works on quietly until nothing is left."""
         for _ in range(20 * self.end + 100):
             self.now_ms += self.timeout_ms
-            self.step(Tick())
+            self.step(ExpireLocks())
             self.bury()
             self.resume()
             self.step(Acquire("a", 50, self.end))
@@ -457,9 +458,11 @@ def test_simulator_notices_deliveries_that_are_not_counted(monkeypatch: pytest.M
     """A canary: a snapshot without delivery counts."""
     honest = SharePartition.snapshot
 
-    def forgetful(partition: SharePartition) -> Snapshot:
+    def forgetful(partition: SharePartition) -> PartitionSnapshot:
         snapshot = honest(partition)
-        return snapshot._replace(batches=tuple(one for one in snapshot.batches if one.state is not State.AVAILABLE))
+        return snapshot._replace(
+            batches=tuple(one for one in snapshot.batches if one.state is not RecordState.AVAILABLE)
+        )
 
     monkeypatch.setattr(SharePartition, "snapshot", forgetful)
     with pytest.raises(AssertionError, match="delivery_count"):

@@ -14,12 +14,12 @@ from kafkalite.local.transactions.state_machine import (
     Add,
     Claim,
     End,
-    Ended,
+    EndedTransaction,
     Event,
     Expire,
-    State,
-    Step,
     TransactionalId,
+    TransactionalIdState,
+    TransactionStep,
     Whole,
     step,
 )
@@ -37,14 +37,14 @@ def claimed() -> TransactionalId:
     return step(TransactionalId("a"), Claim(PID, TIMEOUT, 1)).after
 
 
-def in_state(state: State) -> TransactionalId:
+def in_state(state: TransactionalIdState) -> TransactionalId:
     begun = claimed()
-    if state is State.EMPTY:
+    if state is TransactionalIdState.EMPTY:
         return begun
     ongoing = step(begun, Add(PID, 0, 10, ADDED, OFFSETS)).after
-    if state is State.ONGOING:
+    if state is TransactionalIdState.ONGOING:
         return ongoing
-    return step(ongoing, End(PID, 0, 11, state is State.COMPLETE_COMMIT)).after
+    return step(ongoing, End(PID, 0, 11, state is TransactionalIdState.COMPLETE_COMMIT)).after
 
 
 def events(now: int) -> list[Event]:
@@ -54,9 +54,9 @@ def events(now: int) -> list[Event]:
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("state", "number"), list(product(State, range(8))), ids=str)
+@pytest.mark.parametrize(("state", "number"), list(product(TransactionalIdState, range(8))), ids=str)
 def test_every_event_in_every_state_follows_its_row_or_is_refused_and_changes_nothing(
-    state: State, number: int
+    state: TransactionalIdState, number: int
 ) -> None:
     before = in_state(state)
     assert before.state is state
@@ -72,7 +72,7 @@ def test_every_event_in_every_state_follows_its_row_or_is_refused_and_changes_no
 
 def test_every_row_of_the_table_is_reached() -> None:
     seen = set()
-    for state, now in product(State, (20, 10 + TIMEOUT)):
+    for state, now in product(TransactionalIdState, (20, 10 + TIMEOUT)):
         for event in events(now):
             with suppress(TransactionStateError):
                 seen.add((state, type(event), step(in_state(state), event).after.state))
@@ -81,42 +81,42 @@ def test_every_row_of_the_table_is_reached() -> None:
 
 @pytest.mark.parametrize("kind", range(1, 5))
 def test_what_an_older_epoch_says_is_refused_in_every_state(kind: int) -> None:
-    for state in State:
+    for state in TransactionalIdState:
         newer = step(in_state(state), Claim(9, TIMEOUT, 12)).after
-        assert (newer.producer_id, newer.epoch) == (PID, 2 if state is State.ONGOING else 1)
+        assert (newer.producer_id, newer.epoch) == (PID, 2 if state is TransactionalIdState.ONGOING else 1)
         with pytest.raises(ProducerFencedError, match="claimed by a newer producer"):
             step(newer, events(20)[kind])
 
 
 def test_a_claim_aborts_what_is_ongoing_and_marks_it_with_the_new_epoch() -> None:
-    done = step(in_state(State.ONGOING), Claim(9, TIMEOUT, 20))
-    assert done.ended == Ended(PID, 0, ADDED, OFFSETS, is_commit=False, fences=True)
-    assert done.after.state is State.EMPTY
+    done = step(in_state(TransactionalIdState.ONGOING), Claim(9, TIMEOUT, 20))
+    assert done.ended == EndedTransaction(PID, 0, ADDED, OFFSETS, is_commit=False, fences=True)
+    assert done.after.state is TransactionalIdState.EMPTY
     assert not done.after.partitions
 
 
 def test_an_end_marks_every_partition_once_and_an_end_again_marks_nothing() -> None:
-    ongoing = in_state(State.ONGOING)
+    ongoing = in_state(TransactionalIdState.ONGOING)
     first = step(ongoing, End(PID, 0, 20, is_commit=True))
-    assert first.ended == Ended(PID, 0, ADDED, OFFSETS, is_commit=True, fences=False)
+    assert first.ended == EndedTransaction(PID, 0, ADDED, OFFSETS, is_commit=True, fences=False)
     again = step(first.after, End(PID, 0, 21, is_commit=True))
     assert again.ended is None
     assert again.after == first.after
 
 
 def test_a_transaction_expires_at_its_timeout_and_not_before_and_its_owner_is_fenced() -> None:
-    ongoing = in_state(State.ONGOING)
+    ongoing = in_state(TransactionalIdState.ONGOING)
     assert ongoing.next_deadline() == 10 + TIMEOUT
     assert step(ongoing, Expire(9 + TIMEOUT)).after == ongoing
     expired = step(ongoing, Expire(10 + TIMEOUT)).after
-    assert (expired.state, expired.epoch) == (State.COMPLETE_ABORT, 1)
+    assert (expired.state, expired.epoch) == (TransactionalIdState.COMPLETE_ABORT, 1)
     with pytest.raises(ProducerFencedError):
         step(expired, End(PID, 0, 200, is_commit=True))
 
 
 def test_adding_more_moves_neither_the_deadline_nor_the_begin() -> None:
     more = Add(PID, 0, 50, {ONE: 8, TopicPartition("u", 0): 1}, {"g": {ONE: Committed(4), TWO: Committed(1)}, "h": {}})
-    later = step(in_state(State.ONGOING), more).after
+    later = step(in_state(TransactionalIdState.ONGOING), more).after
     assert later.next_deadline() == 10 + TIMEOUT
     assert later.partitions == {ONE: 5, TWO: 0, TopicPartition("u", 0): 1}
     assert later.offsets == {"g": {ONE: Committed(4), TWO: Committed(1)}, "h": {}}
@@ -125,9 +125,9 @@ def test_adding_more_moves_neither_the_deadline_nor_the_begin() -> None:
 @pytest.mark.parametrize("is_commit", [True, False])
 def test_an_end_with_a_new_epoch_may_be_repeated(is_commit: bool) -> None:
     event = End(PID, 0, 20, is_commit, NEXT)
-    ended = step(in_state(State.ONGOING), event).after
+    ended = step(in_state(TransactionalIdState.ONGOING), event).after
     assert (ended.producer_id, ended.epoch) == (PID, 1)
-    assert step(ended, event) == Step(ended)
+    assert step(ended, event) == TransactionStep(ended)
     with pytest.raises(TransactionStateError if is_commit else ProducerFencedError):
         step(ended, End(PID, 0, 20, not is_commit, NEXT))
     begun = step(ended, Add(PID, 1, 30, ADDED)).after
@@ -140,8 +140,8 @@ def test_an_end_goes_on_under_another_producer_id_when_the_epochs_are_used_up() 
     event = End(PID, LAST_EPOCH, 2, True, NEXT)
     done = step(ongoing, event)
     assert (done.after.producer_id, done.after.epoch) == (NEXT, 0)
-    assert done.ended == Ended(PID, LAST_EPOCH, ADDED, {}, is_commit=True, fences=True)
-    assert step(done.after, event) == Step(done.after)
+    assert done.ended == EndedTransaction(PID, LAST_EPOCH, ADDED, {}, is_commit=True, fences=True)
+    assert step(done.after, event) == TransactionStep(done.after)
 
 
 def test_used_up_epochs_go_on_under_another_producer_id() -> None:
@@ -156,7 +156,9 @@ def test_who_claims_anew_must_still_have_the_claim() -> None:
     mine = claimed()
     again = step(mine, Claim(9, TIMEOUT, 2, claimed=(PID, 0))).after
     assert again.epoch == 1
-    assert step(again, Claim(9, TIMEOUT, 3, claimed=(PID, 0))) == Step(again), "it did not get the first answer"
+    assert step(again, Claim(9, TIMEOUT, 3, claimed=(PID, 0))) == TransactionStep(again), (
+        "it did not get the first answer"
+    )
     other = step(mine, Claim(9, TIMEOUT, 2)).after
     with pytest.raises(ProducerFencedError):
         step(other, Claim(9, TIMEOUT, 3, claimed=(PID, 0)))
@@ -212,5 +214,5 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
 
 @pytest.mark.parametrize("event", [Expire(1 + TIMEOUT), Claim(NEXT, TIMEOUT, 2)])
 def test_a_transaction_that_an_earlier_version_opened_in_that_epoch_is_aborted(event: Event) -> None:
-    stuck = TransactionalId("a", PID, 2**15 - 1, State.ONGOING, TIMEOUT, 1, 1, ADDED)
-    assert step(stuck, event).ended == Ended(PID, 2**15 - 1, ADDED, {}, is_commit=False, fences=False)
+    stuck = TransactionalId("a", PID, 2**15 - 1, TransactionalIdState.ONGOING, TIMEOUT, 1, 1, ADDED)
+    assert step(stuck, event).ended == EndedTransaction(PID, 2**15 - 1, ADDED, {}, is_commit=False, fences=False)

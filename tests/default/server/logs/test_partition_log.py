@@ -358,7 +358,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     topic.append(b"plain", key=b"a")
     client.send(b"committed")
     client.end(control.COMMIT)
-    is_committed = log_reader.LogReader.verdict
+    is_committed = log_reader.LogReader.is_committed
 
     def meanwhile(reader: log_reader.LogReader, header: Envelope) -> bool | None:
         monkeypatch.undo()
@@ -367,7 +367,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
         client.end(control.ABORT)
         return is_committed(reader, header)
 
-    monkeypatch.setattr(log_reader.LogReader, "verdict", meanwhile)
+    monkeypatch.setattr(log_reader.LogReader, "is_committed", meanwhile)
     (found,) = logs.fetch(wanted, MOST, reads_committed=True)
     assert isinstance(found, FetchedPartition)
     assert (offsets(found), found.aborted) == ([(0, 0)], [])

@@ -24,7 +24,7 @@ def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(DIRECTORY, str(tmp_path))
 
 
-def run(store: kafkalite.Store, handler: Any, *, is_queue: bool, attempts: int = 3, **options: Any) -> pool.Status:
+def run(store: kafkalite.Store, handler: Any, *, is_queue: bool, attempts: int = 3, **options: Any) -> pool.PoolStatus:
     """Run the group "g" on the topic "jobs", by default to its end."""
     options = {"until": "end", "retries": attempts - 1, "backoff": 0.01, "dead_letter": "dead"} | options
     if is_queue:

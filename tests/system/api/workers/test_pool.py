@@ -19,7 +19,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.api.workers import pool
-from kafkalite.api.workers.pool import Status
+from kafkalite.api.workers.pool import PoolStatus
 from kafkalite.errors import ConfigError, StoreBusyError, WorkerError
 from kafkalite.local.groups.admin import describe_group
 from tests.default.api.workers.test_pool import fill, store
@@ -258,7 +258,7 @@ def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -
     group = store.consumer_group("g", "jobs")
     killed: list[int] = []
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         (one,) = status.workers
         if not killed and one.handled == 1 and one.pid is not None and committed(store) == [1]:  # it waits for more
             killed.append(one.pid)
@@ -277,7 +277,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store
     killed: list[int] = []
     chance = random.Random(7)
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         living = [one.pid for one in status.workers if one.state == "running" and one.pid is not None]
         if living and len(killed) < 5:
             killed.append(chance.choice(living))
@@ -305,7 +305,7 @@ def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, t
     fill(store, [b"a", b"b"])
     group = store.consumer_group("g", "jobs")
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         if status.is_stopping:  # the worker was told
             (tmp_path / "release").touch()
 
@@ -320,7 +320,7 @@ def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, t
 def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
     fill(store, [b"a", b"b"])
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         if status.is_stopping:
             (tmp_path / "release").touch()
         elif status.workers[0].in_flight is not None:
@@ -340,7 +340,7 @@ def test_first_signal_finishes_the_record_in_hand(
     fill(store, [b"a", b"b"])
     before = signal.getsignal(number)
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         if status.is_stopping:
             (tmp_path / "release").touch()
         elif status.workers[0].in_flight is not None:
@@ -359,7 +359,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
 ) -> None:
     fill(store, [b"a"])
 
-    def watch(status: Status) -> None:
+    def watch(status: PoolStatus) -> None:
         if status.is_stopping or status.workers[0].in_flight is not None:
             signal.raise_signal(number)
 

@@ -3,7 +3,7 @@
 import random
 import time
 
-from kafkalite.local.groups.assignors import ASSIGNORS, Wants, assign
+from kafkalite.local.groups.assignors import ASSIGNORS, MemberSubscription, assign
 
 
 def test_ten_thousand_partitions_and_a_hundred_members_take_well_below_a_second() -> None:
@@ -12,9 +12,12 @@ def test_ten_thousand_partitions_and_a_hundred_members_take_well_below_a_second(
     topics = {f"t{number}": range(number * 200, number * 200 + 200) for number in range(50)}
     hoarder = frozenset(range(10_000))
     worlds = [
-        {f"m{n}": Wants(tuple(topics)) for n in range(100)},
-        {f"m{n}": Wants(tuple(topics), hoarder if n == 7 else frozenset()) for n in range(100)},
-        {f"m{n}": Wants(tuple(rng.sample(list(topics), 20)), frozenset(range(n, 10_000, 100))) for n in range(100)},
+        {f"m{n}": MemberSubscription(tuple(topics)) for n in range(100)},
+        {f"m{n}": MemberSubscription(tuple(topics), hoarder if n == 7 else frozenset()) for n in range(100)},
+        {
+            f"m{n}": MemberSubscription(tuple(rng.sample(list(topics), 20)), frozenset(range(n, 10_000, 100)))
+            for n in range(100)
+        },
     ]
     for strategy in ASSIGNORS:
         for wants in worlds:

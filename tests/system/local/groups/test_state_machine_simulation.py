@@ -2,7 +2,7 @@
 
 import pytest
 
-from kafkalite.local.groups.state_machine import Group
+from kafkalite.local.groups.state_machine import GroupStateMachine
 from tests.default.local.groups.simulation import ViolationError
 from tests.default.local.groups.test_state_machine_simulation import CANARIES, run_all
 
@@ -10,7 +10,7 @@ from tests.default.local.groups.test_state_machine_simulation import CANARIES, r
 @pytest.mark.parametrize("name", CANARIES)
 def test_a_broken_group_is_noticed(name: str) -> None:
     broken = CANARIES[name]
-    handlers = {event: getattr(broken, handler.__name__) for event, handler in Group.HANDLERS.items()}
+    handlers = {event: getattr(broken, handler.__name__) for event, handler in GroupStateMachine.HANDLERS.items()}
     with_its_handlers = type(name, (broken,), {"HANDLERS": handlers})
     with pytest.raises(ViolationError):
         run_all(with_its_handlers)
