@@ -1,4 +1,4 @@
-"""The benchmarks run, and their arithmetic is right; no figure is asserted."""
+"""The benchmarks run, and their arithmetic is right; no measurement is asserted."""
 
 import json
 import sys

@@ -242,7 +242,7 @@ def test_the_first_two_commands_of_the_readme_are_one_line_each() -> None:
     assert ".venv/bin/python -m pytest" in tests[0].rpartition(" && ")[2]
 
 
-def test_the_gate_runs_what_the_readme_says() -> None:
+def test_ci_runs_the_commands_of_the_readme() -> None:
     gate = (ROOT / ".ci" / "run").read_text()
     reading = re.search(r"^readme_command\(\) \{\n.*?^\}", gate, re.MULTILINE | re.DOTALL)
     assert reading is not None

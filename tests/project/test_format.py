@@ -464,7 +464,7 @@ def restart(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     return restarted
 
 
-def test_eras(path: Path, restart: Callable[[], None]) -> None:
+def test_reader_handles_eras(path: Path, restart: Callable[[], None]) -> None:
     """Each restart of the machine is a new era, in a new segment."""
     for era in range(1, 4):
         fill_and_be_killed(path, seed=era)
@@ -491,7 +491,7 @@ def flip(file: Path, at: int) -> None:
     file.write_bytes(data)
 
 
-def test_a_torn_end_is_cut_and_what_lies_behind_the_cut_is_not_read(path: Path, restart: Callable[[], None]) -> None:
+def test_torn_tail_is_truncated_and_later_bytes_are_not_read(path: Path, restart: Callable[[], None]) -> None:
     code = """
 import os, sys
 import kafkalite
@@ -516,7 +516,7 @@ os._exit(0)
     assert reader.read(path) == sound(path)
 
 
-def test_damage_that_a_later_frame_witnesses_is_told_from_a_torn_end(path: Path, restart: Callable[[], None]) -> None:
+def test_damage_before_a_later_frame_is_distinguished_from_a_torn_tail(path: Path, restart: Callable[[], None]) -> None:
     fill_and_be_killed(path, seed=1)
     file = journal_file(path)
     flip(file, file.read_bytes().index(b"single"))
@@ -529,7 +529,7 @@ def test_damage_that_a_later_frame_witnesses_is_told_from_a_torn_end(path: Path,
     assert sound(path) == reader.read(path)
 
 
-def test_a_seal_is_the_end_even_where_an_uncompleted_roll_connects_behind_it(path: Path, tmp_path: Path) -> None:
+def test_seal_is_the_end_even_if_an_incomplete_roll_follows_it(path: Path, tmp_path: Path) -> None:
     """A roll is written, its process killed before the commit, the store closed without an append, then rebuilt."""
     code = """
 import os, sys

@@ -92,7 +92,7 @@ assert {"check", "repair", "vacuum"} <= set(dir(kafkalite))
         child.succeed()
 
 
-def test_append_and_read_leave_out_the_dear_parts_of_the_standard_library(tmp_path: Path) -> None:
+def test_append_and_read_import_no_slow_standard_modules(tmp_path: Path) -> None:
     """Each costs more than all of the engine: half the import was theirs."""
     code = """
 import sys, kafkalite

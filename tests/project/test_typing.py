@@ -1,4 +1,4 @@
-"""Types: strict checkers accept a user's programs, for each face, and reject in them what they should."""
+"""Types: strict checkers accept a user's programs for both APIs, and reject their deliberate errors."""
 
 import json
 import subprocess

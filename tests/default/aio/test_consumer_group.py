@@ -1,4 +1,4 @@
-"""Members in a loop: what is confirmed and committed when, waiting, cancelling, callbacks."""
+"""Async consumer groups: confirmation, commits, waiting, cancellation and callbacks."""
 
 import asyncio
 import re
@@ -22,7 +22,7 @@ ZERO = TopicPartition("t", 0)
 
 
 @in_loop
-async def test_a_group_hands_out_each_record_and_commits_what_was_confirmed(path: Path) -> None:
+async def test_group_delivers_each_record_and_commits_confirmed_offsets(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", partitions=3, value=int)
         for number in range(30):
@@ -40,7 +40,7 @@ async def test_a_group_hands_out_each_record_and_commits_what_was_confirmed(path
 
 
 @in_loop
-async def test_break_confirms_nothing_and_commit_includes_what_is_in_hand(path: Path) -> None:
+async def test_break_confirms_nothing_and_commit_includes_the_in_flight_record(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         await topic.append_many(range(10))
@@ -81,7 +81,7 @@ async def test_callbacks_of_many_groups_may_all_wait_for_a_commit_at_once(path: 
 
 
 @in_loop
-async def test_poll_and_batches_confirm_what_they_gave_before(path: Path) -> None:
+async def test_poll_and_batches_confirm_the_previous_records(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         await topic.append_many(range(6))
@@ -155,7 +155,7 @@ async def _seen_in_spite_of_cancelling(
 
 
 @in_loop
-async def test_what_a_thread_took_in_hand_for_a_cancelled_task_is_put_back(path: Path) -> None:
+async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         await topic.append_many(range(5))
@@ -258,7 +258,7 @@ async def test_callbacks_are_called_in_the_loop_and_awaited(path: Path) -> None:
 
 
 @in_loop
-async def test_one_task_reads_others_may_ask(path: Path) -> None:
+async def test_only_one_task_reads_but_others_may_call_methods(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.consumer_group("g", [topic]) as group:
@@ -273,7 +273,7 @@ async def test_one_task_reads_others_may_ask(path: Path) -> None:
 
 
 @in_loop
-async def test_closing_the_store_leaves_the_group_and_ends_who_waits(path: Path) -> None:
+async def test_closing_the_store_leaves_the_group_and_stops_waiting_tasks(path: Path) -> None:
     store = await aio.connect(path)
     topic = await store.topic("t", value=int)
     await topic.append(1)
@@ -294,7 +294,7 @@ async def test_closing_the_store_leaves_the_group_and_ends_who_waits(path: Path)
 
 
 @in_loop
-async def test_a_member_that_waited_once_is_still_fenced_when_it_asks_for_nothing_more(path: Path) -> None:
+async def test_member_that_waited_once_is_still_fenced_when_it_stops_polling(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.consumer_group("g", [topic], max_poll_interval_ms=200) as group:
@@ -309,7 +309,7 @@ async def test_a_member_that_waited_once_is_still_fenced_when_it_asks_for_nothin
 
 
 @in_loop
-async def test_a_member_that_joined_again_may_wait_for_long(path: Path) -> None:
+async def test_rejoined_member_is_not_fenced_while_waiting(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.consumer_group("g", [topic]) as group:

@@ -1,4 +1,4 @@
-"""Reading in a loop: what the synchronous iterators give, following, what raising and cancelling leave."""
+"""Async iteration: parity with the blocking iterators, following, errors and cancellation."""
 
 import asyncio
 import functools
@@ -27,7 +27,7 @@ from tests.default.storage.kit import held_elsewhere
 
 
 @in_loop
-async def test_every_form_of_start_and_until_gives_what_the_synchronous_one_gives(path: Path) -> None:
+async def test_start_and_until_match_the_blocking_api(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", partitions=3)
         for number in range(30):
@@ -52,7 +52,7 @@ async def test_every_form_of_start_and_until_gives_what_the_synchronous_one_give
 
 
 @in_loop
-async def test_what_is_wrong_is_raised_at_the_call(path: Path) -> None:
+async def test_invalid_arguments_raise_at_the_call(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", partitions=2)
         with pytest.raises(UnknownPartitionError):
@@ -107,7 +107,7 @@ async def test_an_iterator_survives_raising(path: Path) -> None:
 
 
 @in_loop
-async def test_a_long_reading_gives_way_to_other_tasks(path: Path) -> None:
+async def test_long_read_yields_to_other_tasks(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t")
         await topic.append_many([b"v"] * 20_000)
@@ -158,7 +158,7 @@ async def test_followers_get_each_record_as_it_is_committed_and_share_a_socket(p
 
 
 @in_loop
-async def test_a_poke_wakes_a_follower_without_a_clock(path: Path) -> None:
+async def test_wakeup_reaches_a_follower_without_polling(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
@@ -171,7 +171,7 @@ async def test_a_poke_wakes_a_follower_without_a_clock(path: Path) -> None:
 
 
 @in_loop
-async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> None:
+async def test_wakeup_is_not_lost_while_the_index_is_locked(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
@@ -186,7 +186,7 @@ async def test_a_wake_up_that_may_not_look_at_once_is_not_lost(path: Path) -> No
 
 
 @in_loop
-async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
+async def test_lost_wakeup_causes_only_a_bounded_delay(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wakeup, "MAX_SLEEP", 0.01)
         async with aio.connect(path) as store:
@@ -199,7 +199,7 @@ async def test_a_lost_poke_costs_a_while_and_not_for_ever(path: Path) -> None:
 
 
 @in_loop
-async def test_where_there_can_be_no_socket_it_polls(path: Path) -> None:
+async def test_follower_polls_if_no_socket_is_available(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         async with aio.connect(path) as store:
             patch.setattr(engine_of(store._sync).wakeup, "_directory", None)
@@ -247,7 +247,7 @@ async def test_two_tasks_at_one_iterator_are_refused(path: Path) -> None:
 
 
 @in_loop
-async def test_who_follows_a_topic_that_is_deleted_is_told(path: Path) -> None:
+async def test_follower_of_a_deleted_topic_raises(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t")
         follow = asyncio.create_task(values(topic, until=None))

@@ -1,4 +1,4 @@
-"""The asynchronous face has the names of the synchronous one, with the same parameters, and says what each does."""
+"""The async API has the names, parameters and docstrings of the blocking API."""
 
 import inspect
 from typing import Any
@@ -28,13 +28,13 @@ def names(face: type) -> set[str]:
 
 
 @pytest.mark.parametrize(("name", "face", "ours"), BOTH)
-def test_every_name_of_the_synchronous_face_is_here(name: str, face: type, ours: type) -> None:
+def test_async_api_has_every_name_of_the_blocking_api(name: str, face: type, ours: type) -> None:
     assert names(face) - names(ours) <= NOT_HERE[name]
     assert names(ours) - names(face) == set()
 
 
 @pytest.mark.parametrize(("name", "face", "ours"), BOTH)
-def test_its_methods_take_the_same_parameters(name: str, face: Any, ours: Any) -> None:
+def test_async_methods_take_the_same_parameters(name: str, face: Any, ours: Any) -> None:
     assert name
     for one in names(face) & names(ours):
         if inspect.isfunction(getattr(face, one)):
@@ -49,6 +49,6 @@ def test_forwarded_method_is_a_coroutine_with_the_blocking_signature_and_docstri
     assert aio.Topic.alter.__doc__ == kafkalite.Topic.alter.__doc__
 
 
-def test_the_package_has_it_without_an_import_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aio_is_available_without_a_separate_import(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(kafkalite, "aio")  # as before the first import
     assert kafkalite.aio is aio

@@ -64,16 +64,14 @@ async def _sends_of_one_turn(path: Path, monkeypatch: pytest.MonkeyPatch, linger
 
 
 @pytest.mark.parametrize("linger", [{}, {"linger_ms": 1}, {"config": {"linger.ms": 1}}])
-def test_what_all_tasks_send_in_one_turn_is_one_commit(
+def test_sends_in_one_loop_iteration_share_a_commit(
     path: Path, monkeypatch: pytest.MonkeyPatch, linger: dict[str, Any]
 ) -> None:
     _sends_of_one_turn(path, monkeypatch, linger)
 
 
 @in_loop
-async def test_what_is_sent_while_a_commit_is_under_way_is_the_next_one(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_sends_during_a_commit_share_the_next_commit(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
         commits = Commits(store, monkeypatch)
         with held("flush") as gate:
@@ -146,7 +144,7 @@ async def test_send_many_streams_an_iterable_of_any_length_in_order(path: Path) 
 
 
 @in_loop
-async def test_no_task_costs_a_thread(path: Path) -> None:
+async def test_waiting_tasks_use_no_threads(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
         work = [producer.send(topic, b"1") for _ in range(100)]
         work += [topic.append(b"2") for _ in range(100)]
@@ -160,7 +158,7 @@ async def test_no_task_costs_a_thread(path: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["write", "index commit", "flush"])
-def test_a_slow_disk_does_not_hold_up_the_loop(path: Path, step: str) -> None:
+def test_slow_disk_does_not_block_the_loop(path: Path, step: str) -> None:
     @in_loop
     async def run() -> None:
         async with opened(path) as (store, topic), store.producer() as producer:
@@ -184,7 +182,7 @@ def test_a_slow_disk_does_not_hold_up_the_loop(path: Path, step: str) -> None:
 
 
 @in_loop
-async def test_a_lock_that_another_has_does_not_hold_up_the_loop(path: Path) -> None:
+async def test_held_write_lock_does_not_block_the_loop(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
         with held_elsewhere(engine_of(store._sync).locks.write):
             send = asyncio.create_task(producer.send(topic, b"1"))
@@ -223,7 +221,7 @@ def test_nothing_overtakes_a_record_that_waits_for_the_index(path: Path, ending:
 
 
 @in_loop
-async def test_what_is_wrong_with_a_record_is_raised_at_once(path: Path) -> None:
+async def test_invalid_record_raises_immediately(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
         typed = await store.topic("typed", value=int)
         for send in (producer.send(typed, "x"), typed.append("x"), producer.send_many(typed, ["x"])):  # type: ignore[call-overload,arg-type,misc]
@@ -245,7 +243,7 @@ async def test_what_is_wrong_with_a_record_is_raised_at_once(path: Path) -> None
 
 
 @in_loop
-async def test_a_failed_commit_is_raised_to_all_who_sent(path: Path) -> None:
+async def test_failed_commit_raises_in_every_sender(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer(delivery_timeout_ms=1) as producer:
         disk.on_step = _raising("write", OSError(errno.ENOSPC, "full"))
         try:
@@ -279,7 +277,7 @@ async def test_a_retriable_failure_is_tried_again(path: Path) -> None:
 
 
 @in_loop
-async def test_an_error_of_no_table_is_raised_and_leaves_the_producer_usable(
+async def test_unexpected_error_is_raised_and_leaves_the_producer_usable(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
@@ -322,7 +320,7 @@ async def test_acks_0_waits_for_nothing(path: Path) -> None:
 
 
 @in_loop
-async def test_a_full_memory_holds_up_the_senders_and_nobody_else(path: Path) -> None:
+async def test_full_buffer_blocks_only_the_senders(path: Path) -> None:
     async with opened(path) as (store, topic):
         async with store.producer(buffer_memory=100_000, batch_size=10_000) as producer:
             with held("flush") as gate:
@@ -339,7 +337,7 @@ async def test_a_full_memory_holds_up_the_senders_and_nobody_else(path: Path) ->
 
 
 @in_loop
-async def test_a_memory_that_stays_full_is_an_error_and_nothing_was_sent(path: Path) -> None:
+async def test_buffer_that_stays_full_raises_and_sends_nothing(path: Path) -> None:
     async with opened(path) as (store, topic):
         async with store.producer(buffer_memory=1000, batch_size=1, max_block_ms=1) as producer:
             with held("flush") as gate:
@@ -357,7 +355,7 @@ async def test_a_memory_that_stays_full_is_an_error_and_nothing_was_sent(path: P
 
 
 @in_loop
-async def test_a_cancelled_send_is_sent_all_the_same(path: Path) -> None:
+async def test_canceled_send_is_still_committed(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
         works = producer.send(topic, b"1"), producer.send_many(topic, [b"2"]), topic.append(b"3")
         tasks = [asyncio.create_task(work) for work in works]
@@ -372,7 +370,7 @@ async def test_a_cancelled_send_is_sent_all_the_same(path: Path) -> None:
 
 
 @in_loop
-async def test_cancelling_after_any_number_of_turns_loses_and_doubles_nothing(path: Path, seed: int) -> None:
+async def test_cancellation_at_any_iteration_loses_and_duplicates_nothing(path: Path, seed: int) -> None:
     """What a task was told it sent is there, once; what it began and was not told is there at most once."""
     choose = random.Random(seed)
     async with opened(path, partitions=2) as (store, topic), store.producer() as producer:
@@ -418,7 +416,7 @@ async def test_a_cancelled_send_whose_commit_failed_is_reported_by_close(path: P
 
 
 @in_loop
-async def test_a_block_that_raises_sends_what_was_sent_and_keeps_its_error(path: Path) -> None:
+async def test_exception_in_the_block_flushes_and_propagates(path: Path) -> None:
     async with opened(path) as (store, topic):
         await store.topic("other")
 
@@ -439,7 +437,7 @@ async def test_a_block_that_raises_sends_what_was_sent_and_keeps_its_error(path:
 
 
 @in_loop
-async def test_flush_commits_what_lingers_and_keeps_to_its_time(path: Path) -> None:
+async def test_flush_commits_lingering_batches_and_honors_its_timeout(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer(linger_ms=AN_HOUR) as producer:
         tasks = [asyncio.create_task(producer.send(topic, b"1")) for _ in range(5)]
         await turns(1)

@@ -1,4 +1,4 @@
-"""Share groups in a loop: what becomes of a record, who waits, who is cancelled, who shares the work."""
+"""Async share groups: acknowledgements, waiting, cancellation and work sharing."""
 
 import asyncio
 import contextlib
@@ -49,7 +49,7 @@ async def test_each_record_goes_to_one_member_and_asking_for_more_accepts(path: 
 
 
 @in_loop
-async def test_accept_release_and_reject_are_noted_at_once_and_said_by_commit(path: Path) -> None:
+async def test_acknowledgements_are_queued_immediately_and_written_by_commit(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs", value=int)
         dead = await store.topic("dead", value=int)
@@ -69,7 +69,7 @@ async def test_accept_release_and_reject_are_noted_at_once_and_said_by_commit(pa
 
 
 @in_loop
-async def test_what_is_in_hand_is_released_when_the_block_is_left(path: Path) -> None:
+async def test_in_flight_records_are_released_on_exit(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs", value=int)
         await jobs.append_many(range(5))
@@ -84,7 +84,7 @@ async def test_what_is_in_hand_is_released_when_the_block_is_left(path: Path) ->
 
 
 @in_loop
-async def test_a_member_that_waits_is_woken_without_a_clock_and_costs_no_thread(path: Path) -> None:
+async def test_waiting_member_is_woken_without_polling_or_a_thread(path: Path) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
         async with aio.connect(path) as store:
@@ -113,7 +113,7 @@ async def test_a_member_that_waits_is_woken_without_a_clock_and_costs_no_thread(
 
 
 @in_loop
-async def test_a_released_record_comes_back_after_its_delay_to_who_waits(path: Path) -> None:
+async def test_released_record_reaches_a_waiting_member_after_its_delay(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs", value=int)
         await jobs.append(1)
@@ -125,7 +125,7 @@ async def test_a_released_record_comes_back_after_its_delay_to_who_waits(path: P
 
 
 @in_loop
-async def test_until_the_end_waits_for_what_others_have_in_hand(path: Path) -> None:
+async def test_until_end_waits_for_in_flight_records_of_other_members(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs", value=int)
         await jobs.append_many([1, 2])
@@ -198,7 +198,7 @@ async def _take(kind: str, group: aio.ShareGroup[bytes, int], records: Any) -> l
 
 
 @in_loop
-async def test_what_a_thread_acquired_for_a_cancelled_task_is_others_at_once(path: Path) -> None:
+async def test_records_acquired_for_a_canceled_task_are_returned_immediately(path: Path) -> None:
     async with aio.connect(path) as store:
         for kind in ("records", "poll"):
             jobs = await store.topic(kind, value=int)
@@ -272,7 +272,7 @@ async def test_one_task_takes_others_may_acknowledge_and_ask(path: Path) -> None
 
 
 @in_loop
-async def test_closing_the_store_releases_what_is_in_hand_and_ends_who_waits(path: Path) -> None:
+async def test_closing_the_store_releases_records_and_stops_waiting_tasks(path: Path) -> None:
     store = await aio.connect(path)
     jobs = await store.topic("jobs", value=int)
     await jobs.append(1)
@@ -297,7 +297,7 @@ async def test_closing_the_store_releases_what_is_in_hand_and_ends_who_waits(pat
 
 
 @in_loop
-async def test_what_is_wrong_is_said_at_the_call_or_at_entering(path: Path) -> None:
+async def test_invalid_arguments_raise_at_the_call_or_on_entry(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs")
         with pytest.raises(InvalidGroupIdError):
@@ -325,7 +325,7 @@ async def test_what_is_wrong_is_said_at_the_call_or_at_entering(path: Path) -> N
 
 
 @in_loop
-async def test_who_is_cancelled_while_entering_is_no_member(path: Path) -> None:
+async def test_cancellation_while_joining_leaves_no_member(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs")
         for count in range(30):

@@ -38,7 +38,7 @@ async def test_a_store_is_opened_with_a_block_or_awaited(path: Path) -> None:
 
 
 @in_loop
-async def test_what_connect_is_given_reaches_the_store(path: Path) -> None:
+async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
     with pytest.raises(StoreNotFoundError):
         await aio.connect(path, create=False)
     async with aio.connect(path, durability="interval", flush_interval_ms=50, config={"segment.bytes": 1 << 20}) as one:
@@ -104,7 +104,7 @@ async def test_a_store_reads_several_topics(path: Path) -> None:
 
 
 @in_loop
-async def test_a_check_and_a_backup_do_not_hold_up_commits(path: Path, tmp_path: Path) -> None:
+async def test_check_and_backup_do_not_block_commits(path: Path, tmp_path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t")
         await topic.append_many([b"1"] * 1000)
@@ -170,7 +170,7 @@ async def test_a_cancelled_backup_ends_and_leaves_no_store(path: Path, tmp_path:
 
 
 @in_loop
-async def test_a_look_up_waits_for_the_index_without_holding_up_the_loop(path: Path) -> None:
+async def test_lookup_waits_for_the_index_without_blocking_the_loop(path: Path) -> None:
     """A backup has the index to itself for as long as copying it takes."""
     async with aio.connect(path) as store:
         topic, producer = await store.topic("t"), store.producer()
@@ -198,7 +198,7 @@ async def test_a_look_up_waits_for_the_index_without_holding_up_the_loop(path: P
 
 
 @in_loop
-async def test_closing_flushes_producers_and_ends_what_waits(path: Path) -> None:
+async def test_close_flushes_producers_and_stops_waiting_tasks(path: Path) -> None:
     store = await aio.connect(path)
     topic = await store.topic("t")
     producer = store.producer(linger_ms=3_600_000)
@@ -223,7 +223,7 @@ async def test_closing_flushes_producers_and_ends_what_waits(path: Path) -> None
 
 
 @in_loop
-async def test_closing_waits_for_what_was_appended_before(path: Path) -> None:
+async def test_close_waits_for_earlier_appends(path: Path) -> None:
     store = await aio.connect(path)
     topic = await store.topic("t")
     with held("write") as gate:
@@ -245,7 +245,7 @@ async def _drained(records: object) -> None:
 
 
 @in_loop
-async def test_a_block_that_raises_keeps_its_error_and_adds_what_closing_raised(path: Path) -> None:
+async def test_close_error_is_added_as_a_note_to_the_exception_of_the_block(path: Path) -> None:
     async def fail(*, leaves_a_failure: bool) -> None:
         async with aio.connect(path) as store:
             topic = await store.topic("t")
@@ -266,7 +266,7 @@ async def test_a_block_that_raises_keeps_its_error_and_adds_what_closing_raised(
 
 
 @in_loop
-async def test_a_cancelled_close_closes_all_the_same(path: Path) -> None:
+async def test_canceled_close_still_closes(path: Path) -> None:
     store = await aio.connect(path)
     topic = await store.topic("t")
     with held("flush") as gate:
@@ -311,7 +311,7 @@ async def test_a_cancelled_connect_leaves_nothing_open(path: Path) -> None:
 
 
 @in_loop
-async def test_a_failed_close_raises_what_was_not_delivered(path: Path) -> None:
+async def test_failed_close_reports_undelivered_records(path: Path) -> None:
     store = await aio.connect(path)
     topic = await store.topic("t")
     producer = store.producer(linger_ms=3_600_000)
@@ -328,7 +328,7 @@ async def test_a_failed_close_raises_what_was_not_delivered(path: Path) -> None:
 # Loops, processes
 
 
-def test_a_store_goes_on_in_another_loop(path: Path) -> None:
+def test_store_works_in_another_loop(path: Path) -> None:
     async def first() -> aio.Store:
         store = await aio.connect(path)
         topic = await store.topic("t")

@@ -1,4 +1,4 @@
-"""Transactions in a loop: what is committed as one, what aborts, what a cancellation leaves behind, who is fenced."""
+"""Async transactions: atomicity, aborts, cancellation and fencing."""
 
 import asyncio
 import gc
@@ -25,7 +25,7 @@ ZERO = TopicPartition("source", 0)
 
 
 @in_loop
-async def test_all_that_was_sent_is_visible_at_once_when_the_block_is_left(path: Path) -> None:
+async def test_records_become_visible_together_on_exit(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
         one, two = await store.topic("one", value=int), await store.topic("two")
         async with producer.transaction() as tx:
@@ -44,7 +44,7 @@ async def test_all_that_was_sent_is_visible_at_once_when_the_block_is_left(path:
 
 
 @in_loop
-async def test_it_may_be_committed_before_the_block_is_left(path: Path) -> None:
+async def test_explicit_commit_before_the_block_exits(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.transaction() as tx:
@@ -57,7 +57,7 @@ async def test_it_may_be_committed_before_the_block_is_left(path: Path) -> None:
 
 
 @in_loop
-async def test_a_commit_for_which_the_store_was_not_free_may_be_tried_again(path: Path) -> None:
+async def test_commit_can_be_retried_after_store_busy_error(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         async with store.transaction() as tx:
@@ -119,7 +119,7 @@ async def test_a_conflict_commits_nothing_and_leaves_the_producer_usable(path: P
 
 
 @in_loop
-async def test_the_producer_itself_sends_nothing_meanwhile_and_what_it_sent_before_is_first(path: Path) -> None:
+async def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_ones(path: Path) -> None:
     async with aio.connect(path) as store, store.producer(linger_ms=10_000) as producer:
         topic = await store.topic("t", value=int)
         before = asyncio.create_task(producer.send(topic, 1))
@@ -208,7 +208,7 @@ async def test_a_commit_that_fails_while_the_task_is_cancelled_is_the_cause(path
 
 
 @in_loop
-async def test_cancelled_at_any_turn_it_is_whole_or_not_there_and_the_producer_goes_on(path: Path) -> None:
+async def test_transaction_is_atomic_under_cancellation_at_any_iteration(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
         topic = await store.topic("t", value=int)
 
@@ -233,7 +233,7 @@ async def test_cancelled_at_any_turn_it_is_whole_or_not_there_and_the_producer_g
 
 
 @in_loop
-async def test_while_a_thread_commits_it_the_loop_goes_on_and_nobody_adds_to_it(path: Path) -> None:
+async def test_commit_does_not_block_the_loop_and_refuses_new_records(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         transaction = store.transaction()
@@ -257,7 +257,7 @@ async def test_while_a_thread_commits_it_the_loop_goes_on_and_nobody_adds_to_it(
 
 
 @in_loop
-async def test_a_coroutine_that_nobody_goes_on_with_aborts(path: Path) -> None:
+async def test_abandoned_coroutine_aborts(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
         topic = await store.topic("t", value=int)
 
@@ -277,7 +277,7 @@ async def test_a_coroutine_that_nobody_goes_on_with_aborts(path: Path) -> None:
 
 
 @in_loop
-async def test_whoever_claims_the_name_last_fences_the_others(path: Path) -> None:
+async def test_latest_claim_of_a_transactional_id_fences_the_others(path: Path) -> None:
     async with aio.connect(path) as old, aio.connect(path) as new:
         topic = await old.topic("t", value=int)
         async with old.producer(transactional_id="name") as zombie:
@@ -301,7 +301,7 @@ async def test_whoever_claims_the_name_last_fences_the_others(path: Path) -> Non
 
 
 @in_loop
-async def test_groups_that_cannot_be_part_of_it_are_refused(path: Path) -> None:
+async def test_unsuitable_groups_are_refused(path: Path) -> None:
     async with aio.connect(path) as store, aio.connect(path.with_name("other.klite")) as other:
         topic = await store.topic("t", value=int)
         await other.topic("t")

@@ -51,7 +51,7 @@ def topic(store: Store) -> Topic[Any, Any]:
 # What is confirmed
 
 
-def test_break_hands_the_record_in_hand_out_again(store: Store, topic: Topic[Any, Any]) -> None:
+def test_break_redelivers_the_in_flight_record(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         for record in group:
             if record.offset == 2:
@@ -62,7 +62,7 @@ def test_break_hands_the_record_in_hand_out_again(store: Store, topic: Topic[Any
 
 
 @pytest.mark.parametrize("error", [RuntimeError, KeyboardInterrupt, SystemExit])
-def test_an_exception_confirms_nothing_of_what_is_in_hand(
+def test_exception_does_not_confirm_the_in_flight_record(
     store: Store, topic: Topic[Any, Any], error: type[BaseException]
 ) -> None:
     with pytest.raises(error), store.consumer_group("g", topic) as group:  # noqa: PT012  (the body's error is the point)
@@ -90,7 +90,7 @@ def test_a_loop_that_ends_by_itself_has_confirmed_all(store: Store, topic: Topic
     assert next_offset(store) == 6
 
 
-def test_a_new_iterator_does_not_confirm_what_an_old_one_gave(store: Store, topic: Topic[Any, Any]) -> None:
+def test_new_iterator_does_not_confirm_records_of_an_old_one(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         old = iter(group)
         assert offsets(itertools.islice(old, 3)) == [0, 1, 2]
@@ -132,7 +132,7 @@ def test_an_empty_poll_confirms_as_well(store: Store, topic: Topic[Any, Any]) ->
     assert next_offset(store) == 6
 
 
-def test_a_loop_after_a_poll_hands_out_what_the_poll_gave(store: Store, topic: Topic[Any, Any]) -> None:
+def test_loop_after_a_poll_redelivers_the_polled_records(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         group.poll(4, timeout=0)
         assert offsets(group.records(until="end")) == [0, 1, 2, 3, 4, 5]
@@ -149,7 +149,7 @@ def test_a_poll_for_no_records_is_refused(store: Store, topic: Topic[Any, Any], 
         group.poll(most)
 
 
-def test_asking_for_the_next_batch_confirms_all_of_one(store: Store) -> None:
+def test_requesting_the_next_batch_confirms_the_previous_batch(store: Store) -> None:
     topic = store.topic("t")
     for start in range(0, 9, 3):
         topic.append_many([b"%d" % number for number in range(start, start + 3)])
@@ -178,7 +178,7 @@ def test_ends_are_taken_at_the_call(store: Store, topic: Topic[Any, Any], way: s
 
 
 @pytest.mark.parametrize("way", ["records", "batches"])
-def test_another_until_is_refused_at_the_call(store: Store, topic: Topic[Any, Any], way: str) -> None:
+def test_invalid_until_is_refused_at_the_call(store: Store, topic: Topic[Any, Any], way: str) -> None:
     with store.consumer_group("g", topic) as group, pytest.raises(ConfigError, match="until='now'"):
         getattr(group, way)(until="now")
 
@@ -222,7 +222,7 @@ def test_until_end_leaves_paused_partitions_out_of_the_records_and_not_of_the_en
         assert offsets(group.records(until="end")) == [0, 1, 2]
 
 
-def test_a_member_that_waits_for_a_paused_partition_sleeps_over_records_behind_the_end(store: Store) -> None:
+def test_member_waiting_for_a_paused_partition_ignores_records_after_the_end(store: Store) -> None:
     topic = filled(store, 3, partitions=2)
     with store.consumer_group("g", topic) as group:
         group.pause([FIRST])
@@ -233,7 +233,7 @@ def test_a_member_that_waits_for_a_paused_partition_sleeps_over_records_behind_t
         assert waits.call_count < 10
 
 
-def test_pausing_what_is_in_hand_hands_out_no_more_of_it(store: Store, topic: Topic[Any, Any]) -> None:
+def test_pausing_the_in_flight_partition_stops_its_delivery(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         records = group.records(until=None, timeout=0.05)
         assert next(records).offset == 0
@@ -246,7 +246,7 @@ def test_pausing_what_is_in_hand_hands_out_no_more_of_it(store: Store, topic: To
 # Commits
 
 
-def test_commit_includes_the_record_in_hand(store: Store, topic: Topic[Any, Any]) -> None:
+def test_commit_includes_the_in_flight_record(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic, enable_auto_commit=False) as group:
         records = iter(group)
         next(records)
@@ -260,7 +260,7 @@ def test_commit_includes_the_record_in_hand(store: Store, topic: Topic[Any, Any]
         assert one(group).offset == 2
 
 
-def test_a_loop_that_breaks_after_commit_goes_on_behind_it(store: Store, topic: Topic[Any, Any]) -> None:
+def test_break_after_commit_resumes_at_the_next_record(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         one(group)
         group.commit()
@@ -270,7 +270,9 @@ def test_a_loop_that_breaks_after_commit_goes_on_behind_it(store: Store, topic: 
         assert offsets(group.poll(timeout=0)) == [3, 4, 5]
 
 
-def test_the_keeper_never_takes_a_commit_back(store: Store, topic: Topic[Any, Any], manual_clock: ManualClock) -> None:
+def test_heartbeat_thread_never_moves_a_commit_back(
+    store: Store, topic: Topic[Any, Any], manual_clock: ManualClock
+) -> None:
     with store.consumer_group("g", topic, auto_commit_interval_ms=1) as group:
         records = iter(group)
         next(records)
@@ -316,14 +318,14 @@ def test_committed_offsets_are_the_next_ones(store: Store, topic: Topic[Any, Any
 
 
 @pytest.mark.parametrize("offset", [-1, 2**63, "3", 1.5, None, True])
-def test_an_offset_that_is_none_is_not_committed(store: Store, topic: Topic[Any, Any], offset: Any) -> None:
+def test_invalid_offset_is_not_committed(store: Store, topic: Topic[Any, Any], offset: Any) -> None:
     with store.consumer_group("g", topic) as group:
         with pytest.raises((ConfigError, OffsetOutOfRangeError), match=r"'t'|offset"):
             group.commit({FIRST: offset})
         assert group.committed() == {FIRST: 0}
 
 
-def test_nobody_commits_for_others(store: Store) -> None:
+def test_commit_for_an_unassigned_partition_is_refused(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic) as one_member, store.consumer_group("g", topic) as other:
         one_member.poll(1, timeout=0)
@@ -346,7 +348,7 @@ def test_commit_is_not_refused_for_partitions_that_moved_unseen(store: Store) ->
             assert next_offset(store, at=TopicPartition("t", record.partition)) == 1
 
 
-def test_commit_leaves_out_what_a_step_has_taken_and_committed(store: Store) -> None:
+def test_commit_omits_partitions_that_a_rebalance_has_committed(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([FIRST])
@@ -361,7 +363,7 @@ def test_commit_leaves_out_what_a_step_has_taken_and_committed(store: Store) -> 
             assert next_offset(store, at=SECOND) == 2
 
 
-def test_commit_takes_nothing_back_in_a_partition_that_came_back_unseen(store: Store) -> None:
+def test_commit_does_not_rewind_a_partition_that_returned_unnoticed(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([FIRST])
@@ -393,7 +395,7 @@ def test_a_rewind_by_another_member_holds_when_the_partition_comes_back_unseen(
         assert offsets(member.records()) == [2, 3, 4, 5]
 
 
-def test_given_offsets_take_nothing_back_in_a_partition_that_came_back_unseen(store: Store) -> None:
+def test_explicit_offsets_do_not_rewind_a_partition_that_returned_unnoticed(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([SECOND])
@@ -457,7 +459,7 @@ def test_ctrl_c_while_records_are_taken_skips_none(store: Store, step: types.Fun
         assert sorted(offsets(group.records())) == sorted([*range(6)] * 2)
 
 
-def test_an_interrupted_look_at_the_group_is_made_up_for(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_sync_is_repeated(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic) as member:
         member.pause([FIRST])
@@ -476,7 +478,7 @@ def test_an_interrupted_look_at_the_group_is_made_up_for(store: Store, monkeypat
         assert next_offset(store, at=SECOND) == 6
 
 
-def test_a_member_that_joined_again_notes_its_position_in_its_new_file(store: Store, topic: Topic[Any, Any]) -> None:
+def test_rejoined_member_records_its_position_in_its_new_file(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         membership(group).remove("the test says so")
         records = group.records()
@@ -496,7 +498,7 @@ def test_a_partition_without_its_topic_is_refused(store: Store, topic: Topic[Any
                 call()
 
 
-def test_seek_goes_where_it_is_told(store: Store, topic: Topic[Any, Any]) -> None:
+def test_seek_moves_the_position(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         records = iter(group)
         next(records)
@@ -522,7 +524,7 @@ def test_seek_outside_of_the_partition_is_refused(store: Store, topic: Topic[Any
             group.seek(SECOND, 0)
 
 
-def test_a_sought_position_is_where_the_next_member_begins(store: Store, topic: Topic[Any, Any]) -> None:
+def test_next_member_starts_at_the_seek_offset(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         list(group.records(until="end"))
         group.seek(FIRST, 2)
@@ -531,7 +533,7 @@ def test_a_sought_position_is_where_the_next_member_begins(store: Store, topic: 
 
 
 @pytest.mark.parametrize("commits_itself", [True, False])
-def test_a_sought_position_survives_a_joining_member(store: Store, *, commits_itself: bool) -> None:
+def test_seek_offset_survives_a_joining_member(store: Store, *, commits_itself: bool) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, enable_auto_commit=commits_itself) as group:
         list(group.records(until="end"))
@@ -542,7 +544,7 @@ def test_a_sought_position_survives_a_joining_member(store: Store, *, commits_it
             assert group.assignment == [FIRST]
 
 
-def test_lag_counts_the_record_in_hand(store: Store, topic: Topic[Any, Any]) -> None:
+def test_lag_counts_the_in_flight_record(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         assert group.lag() == {FIRST: 6}
         records = iter(group)
@@ -553,7 +555,7 @@ def test_lag_counts_the_record_in_hand(store: Store, topic: Topic[Any, Any]) -> 
 
 
 @pytest.mark.parametrize(("how", "first"), [("earliest", 0), ("latest", 6)])
-def test_where_a_group_begins_is_committed_at_once(store: Store, topic: Topic[Any, Any], how: Any, first: int) -> None:
+def test_starting_offset_is_committed_immediately(store: Store, topic: Topic[Any, Any], how: Any, first: int) -> None:
     with store.consumer_group("g", topic, auto_offset_reset=how, enable_auto_commit=False) as group:
         assert group.committed() == {FIRST: first}
     topic.append(b"new")
@@ -599,7 +601,7 @@ def test_a_position_out_of_range_with_reset_error_raises_each_time(store: Store,
 # Stopping
 
 
-def test_stop_ends_the_loop_and_confirms_what_it_had(store: Store, topic: Topic[Any, Any]) -> None:
+def test_stop_ends_the_loop_and_confirms_delivered_records(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         seen = []
         for record in group:
@@ -639,7 +641,7 @@ def test_a_client_id_that_no_record_can_hold_leaves_no_file(store: Store, topic:
 
 
 @pytest.mark.parametrize("group_id", ["", "x" * 250, "a\0b", "\ud800", "ü" * 125, 5, None, b"g"])
-def test_a_group_id_that_is_none(store: Store, topic: Topic[Any, Any], group_id: Any) -> None:
+def test_invalid_group_id_is_refused(store: Store, topic: Topic[Any, Any], group_id: Any) -> None:
     with pytest.raises(ValueError, match="group id"):
         store.consumer_group(group_id, topic)
 
@@ -662,7 +664,7 @@ def test_one_batch_of_a_hundred_thousand_records(store: Store) -> None:
     assert next_offset(store) == 100_000
 
 
-def test_the_record_in_hand_stands_in_the_members_file(store: Store, topic: Topic[Any, Any]) -> None:
+def test_member_file_has_the_in_flight_offset(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         records = iter(group)
         file, log_id = membership(group).file, topic._state.log_ids[0]

@@ -76,7 +76,7 @@ def test_a_producer_has_kafkas_defaults(store: Store) -> None:
         assert (producer.settings["acks"], producer.settings["enable_idempotence"]) == ("all", True)
 
 
-def test_settings_come_in_both_forms_and_not_at_once(store: Store) -> None:
+def test_settings_accept_keywords_or_dotted_names_but_not_both(store: Store) -> None:
     with store.producer(linger_ms=1, config={"batch.size": "7", "acks": "1"}) as producer:
         assert (producer.settings["linger_ms"], producer.settings["batch_size"]) == (1.0, 7)
     with pytest.raises(ConfigError, match=r"'linger\.ms' is given twice"):
@@ -110,7 +110,7 @@ def test_nothing_is_committed_before_its_time(store: Store, manual_clock: Manual
     assert values(topic) == [b"v"] * 10
 
 
-def test_a_full_batch_is_committed_by_who_filled_it(store: Store, manual_clock: ManualClock) -> None:
+def test_full_batch_is_committed_by_the_sender(store: Store, manual_clock: ManualClock) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR, batch_size=1000) as producer:
         delivery = producer.send(topic, b"x" * 400)
@@ -123,14 +123,14 @@ def test_a_full_batch_is_committed_by_who_filled_it(store: Store, manual_clock: 
 
 
 @pytest.mark.parametrize("batch_size", [0, 1])
-def test_a_batch_size_of_nothing_commits_each_record_at_once(store: Store, batch_size: int) -> None:
+def test_batch_size_0_commits_each_record_immediately(store: Store, batch_size: int) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR, batch_size=batch_size) as producer:
         assert all(producer.send(topic, b"v").done() for _ in range(3))
     assert [len(batch) for batch in topic.batches()] == [1, 1, 1]
 
 
-def test_a_result_commits_what_came_before_it_at_once(store: Store) -> None:
+def test_result_commits_earlier_records_immediately(store: Store) -> None:
     topic, other = store.topic("t"), store.topic("other")
     with store.producer(linger_ms=AN_HOUR) as producer:
         first = producer.send(topic, b"1")
@@ -153,7 +153,7 @@ def test_flush_commits_all_topics_and_may_be_called_with_nothing_to_do(store: St
         producer.flush(timeout=0)
 
 
-def test_records_of_a_batch_keep_company_and_keyless_ones_stay_together(store: Store) -> None:
+def test_records_share_a_batch_and_keyless_records_are_sticky(store: Store) -> None:
     topic = store.topic("t", partitions=4)
     with store.producer(linger_ms=AN_HOUR) as producer:
         for number in range(50):
@@ -177,7 +177,7 @@ def test_an_append_does_not_wait_for_earlier_sends(store: Store) -> None:
 # Where it goes
 
 
-def test_a_topic_may_be_named(store: Store) -> None:
+def test_send_accepts_a_topic_name(store: Store) -> None:
     topic = store.topic("t", partitions=3, value=str)
     with store.producer() as producer:
         assert producer.send("t", b"raw", partition=2).result().partition == 2
@@ -217,7 +217,7 @@ def test_a_refused_record_leaves_the_ones_around_it(store: Store) -> None:
 
 
 # Once broken: the name's handle is kept for the producer's life, so that every record is lost.
-def test_a_name_means_the_topic_that_has_it_now(store: Store) -> None:
+def test_topic_name_refers_to_the_recreated_topic(store: Store) -> None:
     store.topic("t")
     with store.producer(linger_ms=0) as producer:
         producer.send("t", b"old").result()
@@ -270,7 +270,7 @@ def test_sending_nothing_is_done_at_once(store: Store, empty: Any) -> None:
         assert (delivery.done(), delivery.result(0), called) == (True, {}, [delivery])
 
 
-def test_send_many_comes_behind_what_was_sent_before(store: Store) -> None:
+def test_send_many_is_ordered_after_earlier_sends(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     with store.producer(linger_ms=AN_HOUR) as producer:
         producer.send(topic, b"1", partition=0)
@@ -280,7 +280,7 @@ def test_send_many_comes_behind_what_was_sent_before(store: Store) -> None:
     assert values(topic) == [b"1", b"2", b"3", b"4", b"5"]
 
 
-def test_what_was_taken_before_a_generator_raised_is_sent(store: Store) -> None:
+def test_records_before_a_generator_error_are_sent(store: Store) -> None:
     topic = store.topic("t")
 
     def generate() -> Iterator[bytes]:
@@ -388,7 +388,7 @@ def test_without_idempotence_a_commit_whose_answer_was_lost_is_not_repeated_eith
 @pytest.mark.parametrize(
     "error", [StoreFailedError("no flush"), StoreFullError("full")], ids=lambda error: type(error).__name__
 )
-def test_what_a_failing_disk_keeps_back_is_committed_in_order_once_it_is_mended(
+def test_pending_records_are_committed_in_order_after_the_disk_recovers(
     store: Store, refusals: Refusals, error: Exception
 ) -> None:
     topic = store.topic("t")
@@ -407,7 +407,7 @@ def test_what_a_failing_disk_keeps_back_is_committed_in_order_once_it_is_mended(
     assert values(topic) == [b"1", b"2", b"3", b"4"]
 
 
-def test_what_a_failing_disk_kept_back_is_committed_without_being_asked_for(store: Store, refusals: Refusals) -> None:
+def test_pending_records_are_retried_in_the_background(store: Store, refusals: Refusals) -> None:
     topic = store.topic("t")
     refusals.before = StoreFullError("full")
     with store.producer(linger_ms=1) as producer:
@@ -444,7 +444,7 @@ def test_a_full_buffer_waits_and_then_refuses(store: Store, refusals: Refusals) 
     assert len(found) in range(9, 30)
 
 
-def test_a_full_buffer_goes_on_when_there_is_room_again(store: Store, refusals: Refusals) -> None:
+def test_full_buffer_resumes_when_memory_is_available(store: Store, refusals: Refusals) -> None:
     topic = store.topic("t")
     refusals.before = StoreFullError("no space")
     refusals.mended_at = clock.monotonic() + 0.2
@@ -455,7 +455,7 @@ def test_a_full_buffer_goes_on_when_there_is_room_again(store: Store, refusals: 
     assert values(topic) == [b"%0100d" % number for number in range(100)]
 
 
-def test_what_was_appended_before_the_disk_was_full_is_not_reported_as_failed(
+def test_records_appended_before_the_disk_was_full_are_not_reported_as_failed(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = store.topic("t")
@@ -479,7 +479,7 @@ def test_what_was_appended_before_the_disk_was_full_is_not_reported_as_failed(
 # What was not delivered
 
 
-def test_failures_that_nobody_looked_at_raise_once_at_close(store: Store) -> None:
+def test_unreported_failures_raise_once_at_close(store: Store) -> None:
     kept, gone = store.topic("kept"), store.topic("gone")
     producer = store.producer(linger_ms=AN_HOUR)
     for topic in (kept, gone):
@@ -496,7 +496,7 @@ def test_failures_that_nobody_looked_at_raise_once_at_close(store: Store) -> Non
     assert values(kept) == [b"1", b"2"]
 
 
-def test_failures_that_somebody_looked_at_do_not_raise_again(store: Store) -> None:
+def test_reported_failures_do_not_raise_again(store: Store) -> None:
     topic = store.topic("gone")
     with store.producer(linger_ms=AN_HOUR) as producer:
         one = producer.send(topic, b"1")
@@ -507,7 +507,7 @@ def test_failures_that_somebody_looked_at_do_not_raise_again(store: Store) -> No
             many.result(PATIENCE)
 
 
-def test_failures_that_somebody_looked_at_are_not_kept_in_memory(store: Store, refusals: Refusals) -> None:
+def test_reported_failures_are_not_kept_in_memory(store: Store, refusals: Refusals) -> None:
     topic = store.topic("t")
     producer = store.producer(linger_ms=AN_HOUR, delivery_timeout_ms=1)
     refusals.before = StoreFullError("full")
@@ -525,7 +525,7 @@ def test_failures_that_somebody_looked_at_are_not_kept_in_memory(store: Store, r
     assert [record.value for record, _ in caught.value.failures] == [b"unseen"]
 
 
-def test_of_a_batch_only_the_unseen_failures_raise(store: Store) -> None:
+def test_only_the_unreported_failures_of_a_batch_raise(store: Store) -> None:
     topic = store.topic("gone")
     producer = store.producer(linger_ms=AN_HOUR)
     deliveries = [producer.send(topic, b"%d" % number) for number in range(4)]
@@ -561,7 +561,7 @@ def test_a_timeout_at_close_does_not_hide_the_exception_of_the_block(
 # Ending
 
 
-def test_a_closed_producer_refuses_every_use_and_closing_again_is_nothing(store: Store) -> None:
+def test_closed_producer_refuses_calls_and_close_is_idempotent(store: Store) -> None:
     topic = store.topic("t")
     producer = store.producer()
     delivery = producer.send(topic, b"v")

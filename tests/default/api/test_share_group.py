@@ -1,4 +1,4 @@
-"""Share groups through the public face, in one process: what is accepted, released, rejected, late, and given up."""
+"""Share groups through the public API, in one process: acknowledgements, lock expiry and delivery limits."""
 
 import pickle
 import threading
@@ -45,14 +45,14 @@ def jobs(store: Store) -> Topic[bytes, int]:
 # Taking
 
 
-def test_asking_for_the_next_accepts_and_end_ends(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_requesting_the_next_record_accepts_and_until_end_stops(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         assert [record.value for record in group.records("end")] == list(range(10))
         assert lag(group) == 0
     assert drained(store, jobs) == []
 
 
-def test_groups_are_apart_and_a_new_one_begins_at_the_first_record(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_groups_are_independent_and_start_at_the_first_record(store: Store, jobs: Topic[bytes, int]) -> None:
     assert [value for value, _ in drained(store, jobs, "g")] == list(range(10))
     assert [value for value, _ in drained(store, jobs, "other")] == list(range(10))
 
@@ -93,7 +93,7 @@ def test_record_is_a_record_that_carries_its_delivery_count(store: Store, jobs: 
     assert (again, again.delivery_count, type(again)) == (record, 1, ShareRecord)
 
 
-def test_end_is_that_of_the_call(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_end_is_fixed_at_the_call(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         seen = []
         for record in group.records("end"):
@@ -108,7 +108,7 @@ def test_end_of_an_empty_topic(store: Store) -> None:
         assert list(group.records("end")) == []
 
 
-def test_end_waits_for_what_others_have_in_hand(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_end_waits_for_in_flight_records_of_other_members(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as slow:
         [record] = slow.poll(1)
         seen: list[int] = []
@@ -155,7 +155,7 @@ def test_follows_and_is_woken(store: Store, jobs: Topic[bytes, int]) -> None:
     assert seen == list(range(12))
 
 
-def test_stop_ends_a_waiting_loop_and_accepts_what_was_in_hand(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_stop_ends_a_waiting_loop_and_accepts_the_in_flight_record(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         seen: list[int] = []
         thread = threading.Thread(target=lambda: seen.extend(one.value for one in group))
@@ -174,7 +174,7 @@ def test_stop_ends_a_waiting_loop_and_accepts_what_was_in_hand(store: Store, job
     assert drained(store, jobs) == [(10, 2)]
 
 
-def test_a_record_released_behind_the_end_does_not_hold_it_up(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_record_released_after_the_end_does_not_delay_it(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group, store.share_group("g", [jobs]) as other:
         records = group.records("end")
         late = jobs.append(10)
@@ -192,7 +192,7 @@ def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store,
     assert drained(store, jobs) == [(3, 2), (4, 2), (5, 2), *((value, 1) for value in range(6, 10))]
 
 
-def test_pace_acquires_as_much_as_is_worked_off_in_a_tenth_of_a_second(manual_clock: ManualClock) -> None:
+def test_acquisition_size_targets_a_tenth_of_a_second_of_work(manual_clock: ManualClock) -> None:
     pace = AcquisitionSizer()
     wanted = []
     for seconds in (0.001, 0.001, 0.001, 0.07, 1.0, 10.0, 0.001):
@@ -228,7 +228,7 @@ def test_break_confirms_nothing_and_the_next_loop_gets_it_again(store: Store, jo
     assert drained(store, jobs)[0] == (4, 2)
 
 
-def test_an_older_iterator_goes_on_and_takes_over_what_is_in_hand(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_older_iterator_resumes_and_takes_over_in_flight_records(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         older, newer = iter(group), iter(group)
         assert next(older).value == 0
@@ -238,7 +238,7 @@ def test_an_older_iterator_goes_on_and_takes_over_what_is_in_hand(store: Store, 
     assert drained(store, jobs)[0] == (1, 2)
 
 
-def test_exception_releases_what_is_in_hand_and_returns_what_was_not_handed_out(
+def test_exception_releases_in_flight_records_and_returns_undelivered_ones(
     store: Store, jobs: Topic[bytes, int]
 ) -> None:
     def work() -> None:
@@ -262,7 +262,7 @@ def test_accepted_early_is_not_accepted_again(store: Store, jobs: Topic[bytes, i
         assert lag(group) == 0
 
 
-def test_acknowledgements_go_out_by_themselves(
+def test_acknowledgements_are_written_in_the_background(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     with store.share_group("g", [jobs]) as group, store.share_group("g", [jobs]) as other:
@@ -369,7 +369,7 @@ def test_unknown_topics_raise(store: Store, jobs: Topic[bytes, int]) -> None:
         store.share_group("g", [jobs], dead_letter="nothing")
 
 
-def test_only_within_its_block(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_calls_outside_the_block_are_refused(store: Store, jobs: Topic[bytes, int]) -> None:
     group = store.share_group("g", [jobs])
     with pytest.raises(ClosedError, match="outside its block"):
         group.poll()
@@ -395,7 +395,7 @@ def test_closing_the_store_leaves(open_store: OpenStore, tmp_path: Path) -> None
     assert drained(again, again.topic("jobs", value=int)) == [(0, 2), (1, 1), (2, 1)]
 
 
-def test_member_that_is_dropped_says_so_and_its_lock_ends(
+def test_dropped_member_warns_and_releases_its_lock(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     groups = [store.share_group("g", [jobs])]
@@ -505,7 +505,7 @@ def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> No
         assert [record.value for record in group.poll(timeout=60)] == [b"open"]
 
 
-def test_the_end_comes_behind_records_that_others_hold_before_an_open_transaction(store: Store) -> None:
+def test_end_follows_held_records_before_an_open_transaction(store: Store) -> None:
     topic = store.topic("t")
     topic.append(b"held")
     Wire(engine_of(store), native.encode, 5).send(b"open")

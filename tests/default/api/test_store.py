@@ -109,9 +109,7 @@ def test_a_store_that_may_not_be_created_is_not_found_and_nothing_is_made(
 
 
 @pytest.mark.parametrize("name", ["s.klite", "s"])
-def test_what_was_committed_is_there_when_the_store_is_opened_again(
-    open_store: OpenStore, tmp_path: Path, name: str
-) -> None:
+def test_committed_records_survive_reopening(open_store: OpenStore, tmp_path: Path, name: str) -> None:
     with open_store(tmp_path / name) as store:
         store.topic("t", partitions=2, retention_ms=5).append_many([b"a", b"b"], partition=1)
     with open_store(tmp_path / name, create=False) as store:
@@ -134,9 +132,7 @@ def test_a_read_only_store_reads_and_creates_nothing(open_store: OpenStore, tmp_
 
 
 @pytest.mark.parametrize("durability", ["commit", "interval", "none"])
-def test_durability_belongs_to_the_store_and_none_given_takes_what_it_has(
-    open_store: OpenStore, layout: Path | str, durability: str
-) -> None:
+def test_durability_is_stored_and_none_accepts_it(open_store: OpenStore, layout: Path | str, durability: str) -> None:
     first = open_store(layout, durability=durability)
     second = open_store(first.path)
     assert first.settings["durability"] == second.settings["durability"] == durability
@@ -148,7 +144,7 @@ def test_durability_belongs_to_the_store_and_none_given_takes_what_it_has(
     ("name", "value"),
     [("durability", "none"), ("flush_interval_ms", 7), ("segment_bytes", MIB), ("max_commit_bytes", MIB)],
 )
-def test_another_value_than_the_stores_is_refused_and_the_same_one_taken(
+def test_conflicting_setting_is_refused_and_equal_one_accepted(
     open_store: OpenStore, layout: Path | str, name: str, value: Any
 ) -> None:
     store = open_store(layout)
@@ -162,7 +158,7 @@ def test_another_value_than_the_stores_is_refused_and_the_same_one_taken(
     assert open_store(store.path, **{name: value}).settings[name] == value
 
 
-def test_altered_settings_hold_for_all_and_stay(open_store: OpenStore, tmp_path: Path) -> None:
+def test_altered_settings_apply_to_all_handles_and_persist(open_store: OpenStore, tmp_path: Path) -> None:
     with open_store(tmp_path / "s.klite") as store, open_store(tmp_path / "s.klite") as other:
         store.alter(durability="interval", flush_interval_ms=50)
         assert other.settings["flush_interval_ms"] == 50
@@ -212,14 +208,14 @@ def test_two_names_of_a_path_share_the_engine(open_store: OpenStore, tmp_path: P
     assert engine_of(store) is engine_of(other) is engine_of(relative)
 
 
-def test_two_memory_stores_are_two(open_store: OpenStore) -> None:
+def test_memory_stores_are_independent(open_store: OpenStore) -> None:
     one, two = open_store(":memory:"), open_store(":memory:")
     one.topic("t")
     assert two.topics() == []
     assert one.path != two.path
 
 
-def test_a_memory_store_goes_when_it_is_closed() -> None:
+def test_memory_store_is_deleted_on_close() -> None:
     with kafkalite.connect(":memory:") as store:
         store.topic("t").append(b"v")
         assert store.path.exists()
@@ -330,9 +326,7 @@ USES: dict[str, Callable[[Store], Any]] = {
 
 
 @pytest.mark.parametrize("name", USES)
-def test_a_closed_store_refuses_every_use_and_closing_again_is_nothing(
-    open_store: OpenStore, tmp_path: Path, name: str
-) -> None:
+def test_closed_store_refuses_calls_and_close_is_idempotent(open_store: OpenStore, tmp_path: Path, name: str) -> None:
     store = open_store(tmp_path / "s.klite")
     store.topic("t").append(b"v")
     store.close()
@@ -395,7 +389,7 @@ def _lost(store: Store) -> None:
     store.delete_topic("gone")
 
 
-def test_closing_a_store_raises_what_nobody_looked_at_and_is_closed_then(open_store: OpenStore, tmp_path: Path) -> None:
+def test_close_raises_unreported_failures_and_still_closes(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")
     _lost(store)
     with pytest.raises(DeliveryError, match="1 records were not committed"):

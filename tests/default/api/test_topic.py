@@ -78,7 +78,7 @@ def test_getting_a_topic_compares_only_what_is_given(store: Store) -> None:
         ({"config": {"compression.type": "zstd"}}, ["compression_type='producer'", "not 'zstd'"]),
     ],
 )
-def test_another_value_than_the_topics_is_refused_with_both_and_the_fix(
+def test_conflicting_setting_error_has_both_values_and_a_hint(
     store: Store, given: dict[str, Any], shown: list[str]
 ) -> None:
     store.topic("t", partitions=3, retention_ms=7)
@@ -129,7 +129,7 @@ def test_a_name_that_kafka_refuses_is_refused(store: Store, name: Any) -> None:
 
 
 @pytest.mark.parametrize("partitions", [0, -1, 1_000_001, True, 1.0, "3", [1]])
-def test_a_number_of_partitions_that_cannot_be_is_refused(store: Store, partitions: Any) -> None:
+def test_invalid_partition_count_is_refused(store: Store, partitions: Any) -> None:
     with pytest.raises(ConfigError, match=r"partitions=.* is not valid: use 1 to 1000000"):
         store.topic("t", partitions=partitions)
     assert store.topics() == []
@@ -159,7 +159,7 @@ def test_two_threads_that_create_a_topic_get_the_same_one(store: Store) -> None:
 # Appending
 
 
-def test_an_append_says_where_the_record_is(store: Store) -> None:
+def test_append_returns_record_metadata(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     before = clock.now_ms()
     first = topic.append(b"v", key=b"k", partition=1, headers={"h": b"1"})
@@ -172,7 +172,7 @@ def test_an_append_says_where_the_record_is(store: Store) -> None:
     assert topic.end_offsets() == {0: 0, 1: 2}
 
 
-def test_records_without_a_key_go_round_all_partitions(store: Store) -> None:
+def test_records_without_a_key_are_distributed_round_robin(store: Store) -> None:
     topic = store.topic("t", partitions=3)
     assert sorted(topic.append(b"v").partition for _ in range(6)) == [0, 0, 1, 1, 2, 2]
 
@@ -259,7 +259,7 @@ def test_append_many_takes_columns_of_any_kind(store: Store) -> None:
         ({"values": [b"a", b"b"], "expected_end_offset": 1, "partition": 0}, OffsetConflictError),
     ],
 )
-def test_one_wrong_record_keeps_all_of_an_append_many_out(
+def test_one_invalid_record_fails_the_whole_append_many(
     store: Store, wrong: dict[str, Any], error: type[Exception]
 ) -> None:
     topic = store.topic("t", partitions=3)
@@ -387,7 +387,7 @@ def _uses(topic: kafkalite.Topic[Any, Any]) -> list[Callable[[], Any]]:
     ]
 
 
-def test_handles_of_a_deleted_topic_raise_and_go_on_raising_when_it_is_created_anew(store: Store) -> None:
+def test_handles_of_a_deleted_topic_keep_raising_after_it_is_recreated(store: Store) -> None:
     old, reader = store.topic("t", partitions=2), store.topic("t")
     old.append(b"old", partition=1)
     following = reader.read(until=None)
@@ -457,7 +457,7 @@ def test_a_waiting_follower_of_a_topic_that_is_deleted_raises(store: Store) -> N
     ],
     ids=str,
 )
-def test_values_and_keys_come_back_as_they_went(store: Store, serde: Any, values: list[Any]) -> None:
+def test_values_and_keys_round_trip(store: Store, serde: Any, values: list[Any]) -> None:
     topic = store.topic("t", value=serde)
     keyed = store.topic("k", key=serde)
     for value in values:
@@ -480,7 +480,7 @@ def test_serdes_belong_to_the_handle_and_are_not_compared(store: Store) -> None:
 
 
 @pytest.mark.parametrize("serde", [float, set, object, 5, "str", None | float])
-def test_what_is_no_serde_is_refused_and_creates_no_topic(store: Store, serde: Any) -> None:
+def test_invalid_serde_is_refused_and_creates_no_topic(store: Store, serde: Any) -> None:
     for side in ("key", "value"):
         with pytest.raises(ConfigError):
             store.topic("t", **{side: serde})

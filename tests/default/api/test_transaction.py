@@ -76,7 +76,7 @@ def test_an_exception_aborts_and_is_raised_again_and_deliveries_say_so(store: St
         tx.send(topic, b"x")
 
 
-def test_abort_ends_it_and_the_block_may_be_left(store: Store) -> None:
+def test_abort_ends_the_transaction_before_the_block_exits(store: Store) -> None:
     topic = store.topic("t")
     with store.transaction() as tx:
         delivery = tx.send(topic, b"x")
@@ -94,7 +94,7 @@ def test_an_empty_transaction_commits_nothing(store: Store) -> None:
     assert commits(store) == before + 1  # the topic
 
 
-def test_after_its_end_it_raises_and_cannot_be_entered_again(store: Store) -> None:
+def test_ended_transaction_raises_and_cannot_be_reentered(store: Store) -> None:
     topic = store.topic("t")
     with store.transaction() as tx:
         tx.send(topic, b"1")
@@ -106,7 +106,7 @@ def test_after_its_end_it_raises_and_cannot_be_entered_again(store: Store) -> No
     assert values(store) == [b"1"]
 
 
-def test_a_delivery_asked_for_inside_raises_instead_of_waiting_for_ever(store: Store) -> None:
+def test_waiting_for_a_delivery_inside_the_transaction_raises(store: Store) -> None:
     with store.transaction() as tx:
         delivery = tx.send(store.topic("t"), b"x")
         with pytest.raises(TransactionStateError, match="after its block has ended"):
@@ -122,7 +122,7 @@ def test_callbacks_are_called_at_the_commit(store: Store) -> None:
     assert told == [RecordMetadata("t", 0, 0, 5)]
 
 
-def test_send_of_the_producer_meanwhile_raises_and_what_it_sent_before_comes_first(store: Store) -> None:
+def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_ones(store: Store) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=3_600_000) as producer:
         producer.send(topic, b"before")
@@ -138,7 +138,7 @@ def test_send_of_the_producer_meanwhile_raises_and_what_it_sent_before_comes_fir
     assert values(store) == [b"before", b"within", b"after"]
 
 
-def test_sequences_of_the_producer_go_on_before_and_after_transactions(store: Store) -> None:
+def test_producer_sequences_continue_across_transactions(store: Store) -> None:
     topic = store.topic("t")
     with store.producer() as producer:
         for number in range(8):
@@ -173,7 +173,7 @@ def test_more_records_than_a_batch_holds(store: Store) -> None:
     assert {place.partition for place in places} == {0, 1}
 
 
-def test_a_bad_record_is_not_part_of_it_and_the_rest_is(store: Store) -> None:
+def test_invalid_record_is_omitted_and_the_rest_is_committed(store: Store) -> None:
     topic = store.topic("t", max_message_bytes=100)
     with store.transaction() as tx:
         tx.send(topic, b"good")
@@ -212,9 +212,7 @@ def test_outgrowing_max_commit_bytes_fails_at_that_send_and_the_rest_fits(
     assert len(values(store)) == count
 
 
-def test_a_transaction_as_large_as_it_may_be_of_tiny_records_is_committed(
-    open_store: OpenStore, tmp_path: Path
-) -> None:
+def test_maximum_size_transaction_of_tiny_records_is_committed(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite", max_commit_bytes=1 << 20)
     topic = store.topic("t", partitions=50)
     with store.producer(batch_size=100) as producer, producer.transaction() as tx:
@@ -393,9 +391,7 @@ def test_a_block_whose_commit_had_an_unknown_outcome_does_not_say_that_nothing_w
     assert values(store) == [b"x"]
 
 
-def test_a_commit_that_another_thread_has_in_hand_for_too_long_is_taken_back(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_commit_delayed_in_another_thread_is_withdrawn(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = store.topic("t")
     real = engine_of(store).commit
     late: list[Operation] = []
@@ -433,7 +429,7 @@ def test_a_group_that_commits_by_itself_is_refused(store: Store, source: Any) ->
         pass
 
 
-def test_the_record_in_hand_is_committed_with_what_was_sent(store: Store, source: Any) -> None:
+def test_in_flight_offset_is_committed_with_the_records(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group, store.producer() as producer:
         before = commits(store)
         for record in group.records(max_records=3):
@@ -482,7 +478,7 @@ def test_several_records_in_one_transaction_come_again_after_an_abort(store: Sto
     assert values(store, "out") == first
 
 
-def test_an_abort_after_a_seek_begins_again_where_that_went(store: Store, source: Any) -> None:
+def test_abort_after_a_seek_rewinds_to_the_seek_offset(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
         list(group.records())
         group.commit()
@@ -502,7 +498,7 @@ def test_a_group_can_be_in_one_transaction_at_a_time(store: Store, source: Any) 
             pass
 
 
-def test_nothing_is_given_up_while_a_transaction_holds_it(store: Store) -> None:
+def test_no_partition_is_revoked_during_a_transaction(store: Store) -> None:
     source = store.topic("in2", partitions=2)
     for number in range(2):
         source.append_many([b"%d" % number] * 3, partition=number)
@@ -523,7 +519,7 @@ def test_nothing_is_given_up_while_a_transaction_holds_it(store: Store) -> None:
 
 
 @pytest.mark.parametrize("until", ["end", None])
-def test_a_member_that_has_nothing_yet_takes_what_it_is_given_within_its_transaction(store: Store, until: Any) -> None:
+def test_member_without_partitions_accepts_an_assignment_during_a_transaction(store: Store, until: Any) -> None:
     """It has nothing to give up: taking no notice of the group it would wait for its partitions for ever."""
     source = store.topic("in2", partitions=2)
     for number in range(2):
@@ -632,7 +628,7 @@ def test_a_transactional_producer_sends_in_transactions_only(store: Store) -> No
     store.producer(transactional_id="x" * 505).close()
 
 
-def test_a_claim_survives_the_index(open_store: OpenStore, tmp_path: Path) -> None:
+def test_claim_survives_an_index_rebuild(open_store: OpenStore, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     epochs = []
     for number in range(3):

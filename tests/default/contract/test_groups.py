@@ -1,4 +1,4 @@
-"""Consumer groups: what is handed out, confirmed, committed, and to whom."""
+"""Consumer groups: delivery, confirmation, commits and assignment."""
 
 import re
 import threading
@@ -37,7 +37,7 @@ def values(records: Iterator[kafkalite.Record[bytes, str]]) -> str:
     return "".join(record.value for record in records)
 
 
-def test_a_group_goes_on_where_it_ended(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
+def test_group_resumes_at_its_committed_offset(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("g", topic) as group:
         assert values(group.records(until="end")) == "abcde"
         assert group.assignment == [PLACE]
@@ -47,7 +47,7 @@ def test_a_group_goes_on_where_it_ended(store: kafkalite.Store, topic: kafkalite
         assert values(group.records(until="end")) == "f"
 
 
-def test_what_is_not_confirmed_comes_again(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
+def test_unconfirmed_records_are_redelivered(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("g", topic) as group:
         for record in group:
             if record.value == "c":

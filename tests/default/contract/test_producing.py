@@ -24,7 +24,7 @@ def test_keys_choose_the_same_partitions_everywhere(store: kafkalite.Store) -> N
     assert [topic.append(b"", key=key).partition for key in KEYS] == [expected[key] for key in KEYS]
 
 
-def test_deliveries_tell_places_and_call_back(store: kafkalite.Store) -> None:
+def test_deliveries_report_offsets_and_run_callbacks(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
     seen: list[int] = []
     with store.producer(linger_ms=3_600_000) as producer:

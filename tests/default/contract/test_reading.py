@@ -1,4 +1,4 @@
-"""Reading without a group: by offset, by time, to the end, and on and on."""
+"""Reading without a group: by offset, by time, to the end, and following."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,7 +23,7 @@ def numbers(topic: kafkalite.Topic[bytes, str], *values: str, partition: int = 0
         topic.append(value, partition=partition, timestamp_ms=timestamp_ms)
 
 
-def test_a_record_comes_back_as_it_went(store: kafkalite.Store) -> None:
+def test_record_round_trips(store: kafkalite.Store) -> None:
     orders = store.topic("orders", key=str, value=Order)
     place = orders.append(Order(7), key="alice", headers=[("a", b"1"), ("a", None)], timestamp_ms=1_700_000_000_000)
     assert place == ("orders", 0, 0, 1_700_000_000_000)
@@ -110,7 +110,7 @@ def test_an_undecodable_record_raises_in_its_place(store: kafkalite.Store) -> No
 
 
 @blocking_only("an event loop does not wait through the hook")
-def test_following_gets_what_comes_later(store: kafkalite.Store) -> None:
+def test_follower_receives_later_records(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
     topic.append("before")
     records = topic.read(until=None)

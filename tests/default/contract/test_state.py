@@ -70,7 +70,7 @@ def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkal
 
 
 @needs_kafkalite
-def test_it_returns_what_the_topic_returns(store: kafkalite.Store) -> None:
+def test_get_returns_the_same_as_topic_get(store: kafkalite.Store) -> None:
     table = table_of(store, partitions=3)
     table.append_many([1, 2, 3, None], keys=["a", "a", "gone", "gone"], headers=[{"h": b"1"}] * 4)
     table.append(4, key="a", partition=2)
@@ -83,7 +83,7 @@ def test_it_returns_what_the_topic_returns(store: kafkalite.Store) -> None:
 
 @needs_kafkalite
 @pytest.mark.parametrize("reads_first", [False, True], ids=["sends first", "reads first"])
-def test_it_sees_the_transactions_own_writes(store: kafkalite.Store, reads_first: bool) -> None:
+def test_get_sees_the_transactions_own_writes(store: kafkalite.Store, reads_first: bool) -> None:
     table, other = table_of(store, partitions=3), table_of(store, "other", partitions=3)
     table.append_many([1, 1, 1], keys=["a", "deleted", "kept"])
     elsewhere = (table.append(1, key="explicit").partition + 1) % 3
@@ -270,7 +270,7 @@ def test_bad_input_leaves_the_transaction_open(store: kafkalite.Store) -> None:
 
 
 @only(*CLUSTERS)
-def test_kafka_refuses_it_even_for_a_key_that_was_sent(store: kafkalite.Store) -> None:
+def test_kafka_refuses_get_even_for_a_key_that_was_sent(store: kafkalite.Store) -> None:
     topic = store.topic("t")
     with store.transaction() as transaction:
         transaction.send(topic, b"1", key=b"a")

@@ -47,7 +47,7 @@ def test_settings_are_kept_and_compared(store: kafkalite.Store) -> None:
         store.topic("orders", partitions=3)
 
 
-def test_records_are_kept_for_ever_by_default(store: kafkalite.Store) -> None:
+def test_records_are_kept_forever_by_default(store: kafkalite.Store) -> None:
     settings = store.topic("orders").settings
     assert (settings["retention_ms"], settings["retention_bytes"]) == (-1, -1)
 

@@ -85,7 +85,9 @@ def test_a_groups_offsets_are_committed_with_the_records(store: kafkalite.Store)
 
 
 @over(memory="nobody else can open a private store")
-def test_a_new_producer_of_a_name_fences_the_old_one(store: kafkalite.Store, connect: OpenStore, target: str) -> None:
+def test_new_producer_with_the_same_transactional_id_fences_the_old_one(
+    store: kafkalite.Store, connect: OpenStore, target: str
+) -> None:
     topic = store.topic("t", value=str)
     with store.producer(transactional_id="name") as old, connect(target) as other:
         with pytest.raises(TransactionStateError, match="in transactions only"):
@@ -100,7 +102,7 @@ def test_a_new_producer_of_a_name_fences_the_old_one(store: kafkalite.Store, con
     assert values(topic) == "ac"
 
 
-def test_a_group_that_commits_itself_is_refused(store: kafkalite.Store) -> None:
+def test_group_with_auto_commit_is_refused(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
     with (
         store.consumer_group("g", topic) as group,

@@ -1,4 +1,4 @@
-"""The asynchronous face on a cluster."""
+"""The async API on a cluster."""
 
 import asyncio
 import threading

@@ -12,7 +12,7 @@ from kafkalite.remote.kafka.member import KafkaMember
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
-def test_a_partition_begins_later_if_the_cluster_did_not_say_where(
+def test_failed_lookup_of_a_starting_offset_is_retried(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, strategy: str
 ) -> None:
     """The group would have this member for its owner, and nobody would read it."""

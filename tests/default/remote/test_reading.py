@@ -9,9 +9,7 @@ import kafkalite
 from kafkalite.remote.kafka import reader
 
 
-def test_an_end_that_a_broker_did_not_know_yet_ends_no_reading(
-    cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stale_high_watermark_does_not_end_a_read(cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """A partition's new leader may learn a moment later what was committed."""
     topic = cluster.topic("t")
     topic.append(b"x")

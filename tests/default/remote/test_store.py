@@ -102,7 +102,7 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
             kafkalite.connect(address, config=QUICK)
 
 
-def test_reading_only(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
+def test_read_only_connection(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
     cluster.topic("orders").append(b"1")
     with kafkalite.connect(f"kafka://{server.bootstrap}", read_only=True) as reader:
         assert [record.value for record in reader.topic("orders").read()] == [b"1"]
@@ -110,7 +110,7 @@ def test_reading_only(server: kafkalite.Server, cluster: kafkalite.Store) -> Non
             reader.topic("orders").append(b"2")
 
 
-def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
+def test_recreated_topic_is_a_different_topic(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
     """A mirror would go on at its offset, and leave out the records before that."""
     topic = cluster.topic("t")
     topic.append(b"old")
@@ -121,7 +121,7 @@ def test_a_topic_that_was_created_anew_is_another_one(served: kafkalite.Store, c
     assert [one.value for one in cluster.topic("t").read()] == [b"new"]
 
 
-def test_a_closed_connection_says_so(cluster: kafkalite.Store) -> None:
+def test_closed_connection_raises(cluster: kafkalite.Store) -> None:
     orders = cluster.topic("orders")
     orders.append(b"1")
     records = orders.read(until=None)

@@ -34,7 +34,7 @@ VERBS: dict[str, tuple[Callable[[Path], Damage], bytes]] = {
 
 
 @pytest.mark.parametrize("action", VERBS)
-def test_a_verb_changes_what_it_says_and_is_undone(file: Path, action: str) -> None:
+def test_damage_changes_only_its_target_and_is_undone(file: Path, action: str) -> None:
     harm, expected = VERBS[action]
     inode = file.stat().st_ino
     with harm(file):

@@ -52,7 +52,7 @@ def script(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_script_that_says_what_is_passes(script: Path) -> None:
+def test_matching_script_passes(script: Path) -> None:
     run(script, echo)
 
 

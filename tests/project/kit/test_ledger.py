@@ -152,7 +152,7 @@ def test_workers_are_added_up(suite: pytest.Pytester) -> None:
     assert suite.runpytest_subprocess("-p", "no:cacheprovider", "-n", "2").ret == pytest.ExitCode.TESTS_FAILED
 
 
-def test_the_floor_is_the_projects() -> None:
+def test_floor_comes_from_the_project_configuration() -> None:
     from tests.kit import ledger
 
     assert ledger.FLOOR >= 10_000

@@ -49,7 +49,7 @@ def outcomes(found: Disk, count: int = 300) -> set[bytes]:
     return {content(found, torn(seed)) for seed in range(count)}
 
 
-def test_what_was_flushed_survives_every_fate() -> None:
+def test_flushed_data_survives_every_power_cut() -> None:
     found = a_disk(write(0, b"a" * 5000), Change("flush", FILE))
     assert outcomes(found) == {b"a" * 5000}
     assert {content(found, fate) for fate in (LOST, KEPT, WITHOUT_NAMES, WITHOUT_BYTES, WITHOUT_SIZES)} == {b"a" * 5000}
@@ -118,7 +118,7 @@ def test_reserved_space_reads_as_zeros_and_leaves_what_is_there() -> None:
     assert content(found, KEPT) == b"o" * 10 + bytes(10)
 
 
-def test_what_was_cut_off_may_come_back() -> None:
+def test_truncated_data_may_reappear() -> None:
     found = a_disk(Change("truncate", FILE, size=0), write(0, b"n"), data=b"old")
     assert outcomes(found) >= {b"old", b"n", b""}
     assert content(found, KEPT) == b"n"
@@ -173,14 +173,14 @@ def test_what_lies_in_a_lost_directory_is_lost() -> None:
     assert found.cut(LOST) == Image(["a", "a/b"], {"a/b/file": (FILE, b"")})
 
 
-def test_a_lying_disk_keeps_nothing_of_what_it_says_it_has() -> None:
+def test_disk_that_ignores_flushes_keeps_nothing() -> None:
     found = Disk(Image([], {"file": (FILE, b"old")}), lies=lambda change: change.kind == "flush")
     found.apply(write(0, b"new"))
     found.apply(Change("flush", FILE))
     assert content(found, LOST) == b"old"
 
 
-def test_a_fate_is_told_by_its_seed() -> None:
+def test_seed_determines_the_outcome() -> None:
     found = a_disk(write(0, os.urandom(50_000)), data=bytes(50_000))
     assert len({content(found, torn(seed)) for seed in range(20)}) > 10
     assert [content(found, torn(seed)) for seed in range(5)] == [content(found, torn(seed)) for seed in range(5)]
@@ -237,7 +237,7 @@ def test_every_change_is_recorded_in_order(tmp_path: Path) -> None:
     ]
 
 
-def test_what_is_written_during_a_flush_is_told_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writes_during_a_flush_are_distinguished(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)
     monkeypatch.setattr(disk, "flush", lambda fd: disk.write(fd, [b"late"], 0, 4))
     with Machine(tmp_path, Image([], {"file": (FILE, b"")})) as machine:
@@ -259,7 +259,7 @@ def test_what_fails_is_not_recorded(tmp_path: Path) -> None:
     assert [change.kind for change in machine.changes] == ["create"]
 
 
-def test_what_lies_elsewhere_or_is_derived_is_not_recorded(tmp_path: Path) -> None:
+def test_external_and_derived_files_are_not_recorded(tmp_path: Path) -> None:
     root = tmp_path / "root"
     root.mkdir()
     with Machine(root) as machine:
@@ -271,7 +271,7 @@ def test_what_lies_elsewhere_or_is_derived_is_not_recorded(tmp_path: Path) -> No
     assert machine.changes == []
 
 
-def test_the_functions_of_the_disk_come_back(tmp_path: Path) -> None:
+def test_disk_functions_are_restored(tmp_path: Path) -> None:
     before = dict(vars(disk))
     with pytest.raises(OSError), Machine(tmp_path):
         disk.flush_directory(tmp_path / "absent")

@@ -1,4 +1,4 @@
-"""Real processes: nothing they say is missed, they end when told to, and their notes outlive them."""
+"""Child processes: no output is missed, they stop on request, and their notes outlive them."""
 
 import os
 import signal
@@ -65,7 +65,7 @@ def test_a_child_that_fails_does_not_succeed() -> None:
         child.succeed()
 
 
-def test_a_child_is_spoken_to() -> None:
+def test_child_receives_input() -> None:
     with procs.python(ECHO) as child:
         child.say("hello")
         assert child.wait_for("heard") == "heard hello"

@@ -10,7 +10,7 @@ from tests.system.processes.test_close_anywhere import Program, close_at_each, c
 
 
 @pytest.mark.parametrize("program", [iterate, copy, share, produce])
-def test_at_every_line(tmp_path: Path, program: Program, seed: int) -> None:
+def test_close_at_every_line(tmp_path: Path, program: Program, seed: int) -> None:
     """Every line if KAFKALITE_LONG_SECONDS is at least 120, otherwise a random share of them."""
     draw = random.Random(seed)
     close_at_each(program, tmp_path / "s.klite", lambda _: 120 * draw.random() < LONG_SECONDS)

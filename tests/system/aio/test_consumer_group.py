@@ -24,7 +24,7 @@ asyncio.run(main())
 
 
 @in_loop
-async def test_a_member_takes_over_what_a_killed_process_had(path: Path) -> None:
+async def test_member_takes_over_the_partitions_of_a_killed_process(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", partitions=2, value=int)
         with procs.python(WORKER, path) as worker:

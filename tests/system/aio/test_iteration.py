@@ -125,7 +125,7 @@ print("done")
 """
 
 
-def test_a_forked_child_goes_on_in_a_loop_of_its_own(path: Path) -> None:
+def test_forked_child_continues_in_its_own_loop(path: Path) -> None:
     with procs.python(FORK, path) as process:
         assert process.succeed(timeout=PATIENCE)[-2:] == ["forked", "done"]
 

@@ -25,7 +25,7 @@ asyncio.run(main())
 
 
 @in_loop
-async def test_what_a_killed_process_had_comes_to_who_waits(path: Path) -> None:
+async def test_records_of_a_killed_process_reach_a_waiting_member(path: Path) -> None:
     async with aio.connect(path) as store:
         jobs = await store.topic("jobs")
         await jobs.append(b"1")

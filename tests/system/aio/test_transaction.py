@@ -40,7 +40,7 @@ async def _booked(store: aio.Store, producer: aio.Producer) -> list[int]:
 
 
 @in_loop
-async def test_a_killed_process_leaves_nothing_twice_and_nothing_out(path: Path) -> None:
+async def test_killed_process_duplicates_and_loses_nothing(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
         source, target = await store.topic("source", value=int), await store.topic("target", value=int)
         await source.append_many(range(10))

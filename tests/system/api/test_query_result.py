@@ -10,7 +10,7 @@ from kafkalite.errors import UnsupportedError
 
 
 @pytest.mark.parametrize(("method", "package"), [("df", "pandas"), ("pl", "polars")])
-def test_a_missing_package_is_named_and_not_what_that_needs(method: str, package: str) -> None:
+def test_missing_package_is_named_instead_of_its_dependency(method: str, package: str) -> None:
     def without(_: str) -> Any:
         raise ModuleNotFoundError("No module named 'numpy'")
 

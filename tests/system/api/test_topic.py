@@ -68,7 +68,7 @@ with kafkalite.connect(sys.argv[1]) as store:
     ],
     ids=["append", "append_many", "send"],
 )
-def test_what_another_process_allowed_meanwhile_is_not_refused(
+def test_limit_raised_by_another_process_applies(
     open_store: OpenStore, tmp_path: Path, send: Callable[[Any, Any, bytes], object]
 ) -> None:
     store = open_store(tmp_path / "s.klite")
@@ -83,7 +83,7 @@ def test_what_another_process_allowed_meanwhile_is_not_refused(
 
 
 @pytest.mark.parametrize("many", [False, True], ids=["append", "append_many"])
-def test_a_keys_first_record_lies_with_the_others_though_another_process_chose_the_partitions(
+def test_first_record_of_a_key_uses_the_partition_count_of_another_process(
     open_store: OpenStore, tmp_path: Path, many: bool
 ) -> None:
     topic = open_store(tmp_path / "s.klite").topic("t")

@@ -42,7 +42,7 @@ def test_workers_end_when_all_partitions_are_handled(store: kafkalite.Store, nam
 
 
 @pytest.mark.full
-def test_a_pool_goes_on_where_a_stopped_one_ended(store: kafkalite.Store, name: str) -> None:
+def test_pool_resumes_where_a_stopped_one_ended(store: kafkalite.Store, name: str) -> None:
     given = numbered(3, 400)
     group = store.consumer_group(name, fill(store, *given))
     pool = threading.Thread(target=group.run, args=(handlers.handle_very_slowly,), kwargs={"workers": 3})
@@ -85,7 +85,7 @@ def test_the_next_pool_begins_at_the_record_that_ended_the_last(store: kafkalite
 
 
 @pytest.mark.full
-def test_each_record_that_kills_workers_is_given_up(store: kafkalite.Store, name: str) -> None:
+def test_each_record_that_kills_workers_is_discarded(store: kafkalite.Store, name: str) -> None:
     """On a cluster such a record is not the first one that the next worker gets."""
     jobs = fill(store, [b"a", b"bad", b"c", b"bad", b"e"])
     store.consumer_group(name, jobs, group_instance_id="here").run(handlers.die_of_bad, on_error="skip", until="end")

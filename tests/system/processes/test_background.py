@@ -7,7 +7,7 @@ from kafkalite.system.background import BackgroundThread
 from tests.default.system.test_background import PATIENCE
 
 
-def test_a_signal_handler_may_ask_while_it_interrupts_one_who_asks() -> None:
+def test_signal_handler_may_schedule_a_task_while_it_interrupts_scheduling() -> None:
     """The handler runs between any two instructions of `after`."""
     tasks = BackgroundThread()
     ran: list[int] = []

@@ -1,4 +1,4 @@
-"""A program that catches Ctrl-C and goes on, as a notebook does: no interrupt leaves a lock held."""
+"""A program that catches Ctrl-C and continues, as a notebook does: no interrupt leaves a lock held."""
 
 import contextlib
 import sys
@@ -131,7 +131,7 @@ def test_after_an_interrupt_at_any_moment_batches_are_still_committed_when_due(
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_share_group_goes_on_after_an_interrupt_at_any_moment(
+def test_share_group_continues_after_an_interrupt_at_any_moment(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
@@ -151,7 +151,7 @@ def test_a_share_group_goes_on_after_an_interrupt_at_any_moment(
 # Once broken: the batch that the interrupted call had read was left out.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("take", [next, Batches.next_records], ids=["batches", "read"])
-def test_a_reader_goes_on_after_an_interrupt_at_any_moment(
+def test_reader_continues_after_an_interrupt_at_any_moment(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, take: Callable[[Any], Any]
 ) -> None:
     topic = open_store(tmp_path / "s.klite", durability="none").topic("t")

@@ -109,5 +109,5 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
         (produce, "Producer._move_to_queue"),
     ],
 )
-def test_in_one_function(tmp_path: Path, program: Program, function: str) -> None:
+def test_close_at_each_line_of_one_function(tmp_path: Path, program: Program, function: str) -> None:
     close_at_each(program, tmp_path / "s.klite", lambda line: line[1] == function)

@@ -1,4 +1,4 @@
-"""Leader and waiters of a shared flush, killed or stopped at each of their steps (F1, F6)."""
+"""Leader and waiters of a shared flush, killed or stopped at each of their steps."""
 
 import itertools
 import os
@@ -76,7 +76,7 @@ def begin(fork: Fork, store: Path, tmp_path: Path, board: Board, numbers: iterto
 
 
 @pytest.mark.full
-def test_waiters_go_on_when_the_leader_is_killed_at_each_of_its_steps(
+def test_waiters_continue_when_the_leader_is_killed_at_each_step(
     fork: Fork, board: Board, store: Path, tmp_path: Path
 ) -> None:
     numbers = itertools.count(1)
@@ -92,7 +92,9 @@ def test_waiters_go_on_when_the_leader_is_killed_at_each_of_its_steps(
 
 
 @pytest.mark.full
-def test_leader_and_others_go_on_when_a_waiter_is_killed(fork: Fork, board: Board, store: Path, tmp_path: Path) -> None:
+def test_leader_and_others_continue_when_a_waiter_is_killed(
+    fork: Fork, board: Board, store: Path, tmp_path: Path
+) -> None:
     numbers = itertools.count(1)
     for stage in LEADING_STEPS:
         leader, victim, waiter = begin(fork, store, tmp_path, board, numbers, stage)
@@ -106,7 +108,7 @@ def test_leader_and_others_go_on_when_a_waiter_is_killed(fork: Fork, board: Boar
 
 
 @pytest.mark.full
-def test_all_go_on_when_a_stopped_leader_is_continued(fork: Fork, board: Board, store: Path, tmp_path: Path) -> None:
+def test_all_resume_when_a_stopped_leader_is_continued(fork: Fork, board: Board, store: Path, tmp_path: Path) -> None:
     numbers = itertools.count(1)
     for stage in LEADING_STEPS:
         for process in (everyone := begin(fork, store, tmp_path, board, numbers, stage)):

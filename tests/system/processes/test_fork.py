@@ -1,4 +1,4 @@
-"""A store that is open when its process forks: with `os.fork`, with multiprocessing, with threads at work (F6).
+"""A store that is open when its process forks: with `os.fork`, with multiprocessing, with threads at work.
 
 The parent of these tests is itself a child of the test's process, which has no store open.
 """
@@ -151,7 +151,7 @@ def parent_with_things_open(path: Path, acks: Path) -> None:
         producer.close()
 
 
-def test_child_starts_with_an_empty_producer_and_the_parents_things_raise(
+def test_child_starts_with_an_empty_producer_and_inherited_objects_raise(
     fork: Fork, place: Path, tmp_path: Path
 ) -> None:
     fork(parent_with_things_open, place, tmp_path / "acks-1").result()
@@ -159,9 +159,7 @@ def test_child_starts_with_an_empty_producer_and_the_parents_things_raise(
     assert proof.records == proof.acknowledged
 
 
-def test_a_child_that_ends_without_a_word_commits_nothing_of_the_parents(
-    fork: Fork, place: Path, tmp_path: Path
-) -> None:
+def test_child_that_exits_abruptly_commits_none_of_the_parents_records(fork: Fork, place: Path, tmp_path: Path) -> None:
     def parent(path: Path, acks: Path) -> None:
         with kafkalite.connect(path) as store:
             topic = store.topic(history.TOPIC, partitions=history.PARTITIONS)
@@ -253,7 +251,7 @@ def parent_to_be_killed(path: Path, directory: Path, board: Board) -> None:
     signal.pause()
 
 
-def test_a_child_goes_on_when_its_parent_is_killed(fork: Fork, board: Board, place: Path, tmp_path: Path) -> None:
+def test_child_continues_when_its_parent_is_killed(fork: Fork, board: Board, place: Path, tmp_path: Path) -> None:
     parent = fork(parent_to_be_killed, place, tmp_path, board)
     until(lambda: board[READY] or not parent.is_running(), "the child")
     parent.kill()

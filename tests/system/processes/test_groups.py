@@ -395,7 +395,7 @@ def show_takeovers(found: list[float]) -> None:
     )
 
 
-def test_what_a_killed_member_had_is_consumed_again(fork: Fork, board: Board, scratch: Path) -> None:
+def test_in_flight_records_of_a_killed_member_are_redelivered(fork: Fork, board: Board, scratch: Path) -> None:
     show_takeovers(takeovers(fork, board, scratch, 10))
 
 
@@ -404,7 +404,7 @@ def test_a_hundred_members_are_killed(fork: Fork, board: Board, scratch: Path) -
     show_takeovers(takeovers(fork, board, scratch, 100))
 
 
-def test_a_lone_process_that_is_killed_repeats_the_record_in_hand(fork: Fork, board: Board, scratch: Path) -> None:
+def test_killed_sole_member_repeats_the_in_flight_record(fork: Fork, board: Board, scratch: Path) -> None:
     """Nobody lives to commit what it had confirmed: that is done by who opens the store next."""
     path, log = scratch / "store", scratch / "handled"
     make(path, 100)

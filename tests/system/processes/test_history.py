@@ -1,4 +1,4 @@
-"""The proof itself: it finds what these tests are there to find (canaries, each a break on purpose)."""
+"""The history checker detects each kind of violation (canaries, each a deliberate defect)."""
 
 import signal
 from pathlib import Path
@@ -26,7 +26,7 @@ def append(path: Path, data: bytes, **named: Any) -> None:
         store.topic(history.TOPIC).append(data, **({"partition": 0, "key": b"9.0"} | named))
 
 
-def test_a_sound_history_is_proved(proved: tuple[Path, Path]) -> None:
+def test_valid_history_passes(proved: tuple[Path, Path]) -> None:
     proof = history.prove(proved[0], [proved[1]])
     assert proof.records == proof.acknowledged >= 20
 

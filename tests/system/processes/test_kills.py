@@ -1,4 +1,4 @@
-"""Writers killed at random, a hundred and more of them, while readers follow (F1, F6)."""
+"""Writers killed at random, a hundred and more of them, while readers follow."""
 
 import random
 import time

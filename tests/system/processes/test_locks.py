@@ -1,4 +1,4 @@
-"""Processes and threads that exclude each other, and what happens when the one who is in is stopped (F6)."""
+"""Mutual exclusion of processes and threads, and what happens when a lock's holder is stopped."""
 
 import os
 import re
@@ -68,7 +68,7 @@ def reader_from_before(path: Path, board: Board) -> int:
 
 
 @pytest.mark.parametrize("stage", ["write", "index commit"])
-def test_writer_stopped_in_its_append_is_named_readers_go_on_and_all_resume(
+def test_stopped_writer_is_named_readers_continue_and_all_resume(
     fork: Fork, board: Board, place: Path, tmp_path: Path, stage: str
 ) -> None:
     fork(history.write, place, 9, tmp_path / "acks-9", 10).result()
@@ -92,7 +92,7 @@ def test_writer_stopped_in_its_append_is_named_readers_go_on_and_all_resume(
 
 
 # Once broken: a waiter whose time runs out gets OutcomeUnknownError, which does not say whose flush it waited for.
-def test_stopped_leader_of_a_flush_is_named_readers_go_on_and_all_resume(
+def test_stopped_flush_leader_is_named_readers_continue_and_all_resume(
     fork: Fork, board: Board, place: Path, tmp_path: Path
 ) -> None:
     fork(history.write, place, 9, tmp_path / "acks-9", 10).result()
@@ -234,7 +234,7 @@ def open_write_close(path: Path, acks: Path, writer: int, rounds: int) -> None:
 
 
 @pytest.mark.full
-def test_processes_open_write_and_close_in_each_others_way(fork: Fork, place: Path, tmp_path: Path) -> None:
+def test_processes_open_write_and_close_concurrently(fork: Fork, place: Path, tmp_path: Path) -> None:
     writers = [fork(open_write_close, place, tmp_path / f"acks-{writer}", writer, 25) for writer in range(1, 6)]
     for victim in range(100, 110):  # and some are killed at it
         child = fork(open_write_close, place, tmp_path / f"acks-{victim}", victim, 1_000_000)

@@ -1,4 +1,4 @@
-"""What the machine does to processes: PID namespaces, a disk that is full (F3, F4), a disk that goes away (F2)."""
+"""What the machine does to processes: PID namespaces, a disk that is full, a disk that goes away."""
 
 import fcntl
 import os

@@ -1,4 +1,4 @@
-"""Readers in processes of their own: woken across processes, killed asleep, at work while segments are begun (F6)."""
+"""Readers in processes of their own: woken across processes, killed asleep, at work while segments are begun."""
 
 import random
 import threading
@@ -109,7 +109,7 @@ def test_followers_killed_asleep_leave_no_stall_and_nothing_behind(
     print("faults injected: 60, lost: 0")
 
 
-def test_leftovers_of_the_killed_are_cleared_by_the_next_who_is_alone(fork: Fork, board: Board, place: Path) -> None:
+def test_leftovers_of_killed_readers_are_removed_by_the_next_sole_opener(fork: Fork, board: Board, place: Path) -> None:
     fork(history.create, place).result()
     victims = [fork(follow_asleep, place, board, cell) for cell in range(3)]
     asleep(place, 3)
@@ -207,7 +207,7 @@ def append_briefly(store: kafkalite.Store, count: int) -> None:
         engine_of(store).append([Append(16, batch(b""))], timeout=0.05)
 
 
-def test_a_killed_reader_lets_the_index_grow_only_until_the_next_look(
+def test_killed_reader_grows_the_index_only_until_the_next_check(
     fork: Fork, board: Board, place: Path, open_store: OpenStore
 ) -> None:
     store = open_store(place, durability="none")

@@ -1,4 +1,4 @@
-"""Share groups under SIGKILL: workers that die and come back, poison that kills them, a kill at every step of a member.
+"""Share groups under SIGKILL: workers that restart, poison records, and a kill at every step of a member.
 
 Who took what, and when, is kept outside of the store (`AckFile`), one line for each delivery and each end of one:
 
@@ -138,7 +138,7 @@ def work_without_locks(path: Path, log: Path) -> int:
     return work(path, log, 1)
 
 
-def test_it_is_noticed_when_two_have_the_same_record(fork: Fork, scratch: Path) -> None:
+def test_canary_a_record_with_two_owners_is_detected(fork: Fork, scratch: Path) -> None:
     """A canary: members that write no locks."""
     path, log = scratch / "store", scratch / "log"
     fork(fill, path, 300).result()
@@ -173,9 +173,7 @@ def work_until_poison(path: Path, log: Path) -> None:
                 os.kill(os.getpid(), signal.SIGKILL)
 
 
-def test_poison_that_kills_its_worker_goes_to_the_dead_letters_and_takes_nobody_with_it(
-    fork: Fork, scratch: Path
-) -> None:
+def test_poison_record_becomes_a_dead_letter_and_affects_no_others(fork: Fork, scratch: Path) -> None:
     path, log = scratch / "store", scratch / "log"
     fork(fill, path, 40).result()
     kills = 0
@@ -204,7 +202,7 @@ def next_after(path: Path) -> tuple[int, int]:
         return record.offset, record.delivery_count
 
 
-def test_stopped_member_keeps_what_it_has_and_a_killed_one_does_not(fork: Fork, scratch: Path) -> None:
+def test_stopped_member_keeps_its_locks_and_a_killed_one_does_not(fork: Fork, scratch: Path) -> None:
     path = scratch / "store"
     fork(fill_one, path).result()
     holder = fork(take_and_wait, path)
@@ -233,7 +231,7 @@ def take_and_accept_late(path: Path, board: Board) -> str:
         return "taken"
 
 
-def test_member_that_was_stopped_for_too_long_comes_too_late(fork: Fork, board: Board, scratch: Path) -> None:
+def test_locks_of_a_member_that_was_stopped_too_long_expire(fork: Fork, board: Board, scratch: Path) -> None:
     path = scratch / "store"
     fork(fill_one, path).result()
     holder = fork(take_and_accept_late, path, board)
@@ -287,7 +285,7 @@ def interrupted(path: Path) -> list[tuple[int, int]]:
             return [(record.offset, record.delivery_count) for record in group.records("end")]
 
 
-def test_ctrl_c_releases_what_is_in_hand_and_ends_a_wait(fork: Fork, scratch: Path) -> None:
+def test_ctrl_c_releases_in_flight_records_and_ends_a_wait(fork: Fork, scratch: Path) -> None:
     fork(fill_one, scratch / "store").result()
     assert fork(interrupted, scratch / "store").result() == [(1, 1)]
     fork(check, scratch / "store").result()

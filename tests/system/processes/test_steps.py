@@ -1,4 +1,4 @@
-"""SIGKILL at every step in turn: of appends that roll, of flushes, of creation, of closing, of recovery (F1, F11).
+"""SIGKILL at every step in turn: of appends that roll, of flushes, of creation, of closing, of recovery.
 
 A child counts its steps (`disk.on_step`) and kills itself at number 1, then another in a fresh store at
 number 2, and so on until one runs through. After each, another process opens the store, which finds what a crash of a

@@ -1,4 +1,4 @@
-"""Transactions and processes: a pipeline killed at every step of its commits, and at random (F1); fork.
+"""Transactions and processes: a pipeline killed at every step of its commits, and at random; fork.
 
 Whatever is killed when, the output topic equals the serial result exactly, in order.
 """
@@ -146,7 +146,7 @@ def in_child(tx: Any, topic: Any, delivery: Any) -> str:
     return ",".join(found)
 
 
-def test_in_a_forked_child_it_raises_and_its_end_does_nothing(
+def test_transaction_raises_in_a_forked_child_and_its_exit_does_nothing(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, fork: Fork
 ) -> None:
     store = open_store(tmp_path / "store.klite")
@@ -172,7 +172,7 @@ def next_offset(path: Path) -> int:
     return found[0].offset
 
 
-def test_nobody_commits_for_a_killed_member_that_commits_by_hand(fork: Fork, scratch: Path) -> None:
+def test_killed_member_without_auto_commit_gets_no_offsets_committed(fork: Fork, scratch: Path) -> None:
     path = scratch / "store"
     fork(fill, path, 1, 5).result()
     with_others = fork(hold_open, path)

@@ -61,7 +61,7 @@ def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store
         group.run(handle, dead_letter="missing")
 
 
-def test_more_workers_than_partitions_are_told_the_way_out(store: kafkalite.Store) -> None:
+def test_more_workers_than_partitions_warns_with_a_hint(store: kafkalite.Store) -> None:
     fill(store, [b"a"], [b"b"])
     with pytest.warns(RuntimeWarning, match="5 workers for 2 partitions.* 3 will have nothing to do.*a share group"):
         pool._warn_of_idle_workers(store.consumer_group("g", "jobs"), 5)
@@ -129,7 +129,7 @@ def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.Mo
         ({"on_error": "ignore"}, ConfigError, "use one of 'raise', 'skip', 'dead_letter'"),
     ],
 )
-def test_what_cannot_be_is_refused_before_a_process_is_started(
+def test_invalid_arguments_are_refused_before_a_process_starts(
     store: kafkalite.Store, given: dict[str, Any], error: type[Exception], why: str
 ) -> None:
     fill(store, [b"a"])

@@ -1,4 +1,4 @@
-"""Batches on their way: each is appended once whatever fails, and a callback delays nobody."""
+"""The commit queue: each batch is appended once despite failures, and callbacks delay no commit."""
 
 import errno
 import threading

@@ -1,4 +1,4 @@
-"""Delivery: the outcome of a send, when it is there, and who is told. In each layout."""
+"""Delivery: the outcome of a send, waiting for it, and callbacks. In each layout."""
 
 import logging
 import threading
@@ -24,7 +24,7 @@ def store(open_store: OpenStore, layout: Path | str) -> Store:
     return open_store(layout)
 
 
-def test_a_delivery_is_pending_then_done_with_the_place_of_its_record(store: Store) -> None:
+def test_delivery_is_pending_then_has_record_metadata(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     with store.producer(linger_ms=AN_HOUR) as producer:
         deliveries = [producer.send(topic, b"%d" % number, partition=1, timestamp_ms=number) for number in range(5)]
@@ -72,7 +72,7 @@ def test_a_batch_that_fails_leaves_the_others_of_its_commit(store: Store) -> Non
     assert again.offset == 2
 
 
-def test_a_wait_that_is_too_short_says_so_and_may_be_repeated(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_times_out_and_can_be_retried(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR) as producer:
         delivery = producer.send(topic, b"v")
@@ -133,7 +133,7 @@ def test_a_callback_of_send_many_is_called_once_when_all_is_done(store: Store) -
         assert called == [delivery]
 
 
-def test_a_callback_that_fails_is_logged_and_harms_nobody(store: Store, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_callback_is_logged_and_affects_no_others(store: Store, caplog: pytest.LogCaptureFixture) -> None:
     topic = store.topic("t")
     called: list[Any] = []
 
@@ -202,7 +202,7 @@ def test_without_acknowledgement_send_many_claims_no_offsets(store: Store) -> No
 
 
 @pytest.mark.parametrize("acks", ["all", 1, -1, "1", "-1"])
-def test_any_other_acknowledgement_is_that_of_all(store: Store, acks: Any) -> None:
+def test_nonzero_acks_behave_like_acks_all(store: Store, acks: Any) -> None:
     topic = store.topic("t")
     with store.producer(acks=acks) as producer:
         assert producer.send(topic, b"v").result(PATIENCE).offset == 0

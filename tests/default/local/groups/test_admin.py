@@ -1,4 +1,4 @@
-"""Groups from outside: what is shown of one moment, and what is refused."""
+"""Group administration: descriptions from one snapshot, and refused changes."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -59,7 +59,7 @@ def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
     assert describe_group(engine_of(store), "queue").lag == 0
 
 
-def test_offset_of_a_deleted_topic_is_not_that_of_the_next_one_of_its_name(store: kafkalite.Store) -> None:
+def test_recreated_topic_does_not_inherit_offsets(store: kafkalite.Store) -> None:
     store.topic("u")
     store.admin.alter_offsets("g", {ZERO: 2, TopicPartition("u", 0): 0})
     store.delete_topic("t")
@@ -169,7 +169,7 @@ def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -
         assert sum(1 for _ in group.records()) == 3
 
 
-def test_names_that_no_group_can_have_are_refused(store: kafkalite.Store) -> None:
+def test_invalid_group_ids_are_refused(store: kafkalite.Store) -> None:
     for call in (lambda: describe_group(engine_of(store), ""), lambda: store.admin.alter_offsets("x" * 250, {})):
         with pytest.raises(InvalidGroupIdError):
             call()

@@ -151,7 +151,7 @@ def test_sticky_quotas_as_kafka(
     assert tuple(found.values()) == after
 
 
-def test_sticky_gives_away_of_all_topics_alike_as_kafka() -> None:
+def test_sticky_revokes_evenly_across_topics_as_kafka() -> None:
     topics = topics_of(t1=12, t2=12)
     everything = ("t1", "t2")
     found: Assignments = {"c1": frozenset(topics["t1"] + topics["t2"])}
@@ -307,7 +307,7 @@ def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
 # A function of one's own, and names
 
 
-def test_an_unknown_name_is_answered_with_the_nearest() -> None:
+def test_unknown_assignor_error_suggests_the_closest_name() -> None:
     with pytest.raises(ConfigError, match="did you mean 'cooperative-sticky'"):
         resolve_assignor("cooperative_stiky")
     with pytest.raises(ConfigError, match="'zebra': there are range, roundrobin, sticky, cooperative-sticky"):
@@ -318,7 +318,7 @@ def first_takes_all(wants: Mapping[str, MemberSubscription], topics: Topics) -> 
     return {min(wants): frozenset(one for ids in topics.values() for one in ids)}
 
 
-def test_a_function_of_ones_own_is_named_by_its_place() -> None:
+def test_custom_assignor_is_named_by_module_and_qualname() -> None:
     name, function = resolve_assignor(first_takes_all)
     assert name.endswith("test_assignors.first_takes_all")
     assert function is first_takes_all
@@ -337,7 +337,7 @@ def test_a_function_of_ones_own_is_named_by_its_place() -> None:
         (None, "returned NoneType"),
     ],
 )
-def test_a_function_that_errs_is_told_what_it_did(made_of_it: object, complaint: str) -> None:
+def test_invalid_custom_assignment_is_reported(made_of_it: object, complaint: str) -> None:
     wants = {"a": MemberSubscription(("t",)), "b": MemberSubscription(("t", "u"))}
     with pytest.raises(ConfigError, match=complaint):
         assign(lambda *_: made_of_it, wants, {"t": [5, 6], "u": [7], "v": [8]})  # type: ignore[arg-type, return-value]

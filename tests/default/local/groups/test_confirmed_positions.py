@@ -199,11 +199,11 @@ def history(paths: dict[World, tuple[World | None, str]], world: World) -> list[
     return said[1:]
 
 
-def test_nothing_is_skipped_repeated_or_taken_back() -> None:
+def test_no_record_is_skipped_or_repeated_and_no_offset_rewound() -> None:
     assert first_wrong(has_rule=True) is None
 
 
-def test_without_the_rule_a_position_is_taken_back() -> None:
+def test_without_the_rule_an_offset_is_rewound() -> None:
     found = first_wrong(has_rule=False)
     assert found is not None
     assert "another was there" in found[0]

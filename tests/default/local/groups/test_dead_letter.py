@@ -41,7 +41,7 @@ WAYS: dict[str, Callable[[Any], Iterator[Any]]] = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_skip_hands_out_the_others_and_logs_each(
+def test_skip_delivers_the_other_records_and_logs_each_failure(
     store: Store, spoiled: Topic[Any, Any], way: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.consumer_group("g", spoiled, on_error="skip") as group:
@@ -52,7 +52,7 @@ def test_skip_hands_out_the_others_and_logs_each(
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_dead_letter_takes_the_bytes_and_says_why(store: Store, spoiled: Topic[Any, Any], way: str) -> None:
+def test_dead_letter_has_the_raw_bytes_and_the_error(store: Store, spoiled: Topic[Any, Any], way: str) -> None:
     dead = store.topic("dead")
     with store.consumer_group("g", spoiled, dead_letter=dead) as group:
         assert [record.value for record in WAYS[way](group)] == [1, 4, 7]
@@ -112,7 +112,7 @@ def test_failed_commit_of_a_letter_loses_nothing(store: Store, spoiled: Topic[An
         ({"dead_letter": "t"}, "the group itself reads"),
     ],
 )
-def test_settings_that_do_not_fit(store: Store, spoiled: Topic[Any, Any], settings: Any, message: str) -> None:
+def test_conflicting_settings_are_refused(store: Store, spoiled: Topic[Any, Any], settings: Any, message: str) -> None:
     store.topic("dead")
     with pytest.raises(ConfigError, match=message), store.consumer_group("g", spoiled, **settings):
         pass

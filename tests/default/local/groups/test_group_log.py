@@ -1,4 +1,4 @@
-"""A group in the index: what the core says comes back as it was, whatever happened to the topics meanwhile."""
+"""A group in the index: its state round-trips, even if its topics change in between."""
 
 from pathlib import Path
 from typing import Any
@@ -65,14 +65,14 @@ def facts(group: GroupStateMachine) -> dict[str, Any]:
     return group.describe()
 
 
-def test_a_group_that_nobody_has_heard_of(store: Store) -> None:
+def test_unknown_group_loads_as_empty(store: Store) -> None:
     found = loaded(store)
     assert (found.group.epoch, found.group.members, found.raw) == (0, {}, {})
     assert found.changes() == []
 
 
 @pytest.mark.parametrize("fields", [{}, {"patterns": ("t.*", "u"), "instance_id": "i"}, {"assignors": ()}])
-def test_what_was_written_comes_back(store: Store, fields: dict[str, Any]) -> None:
+def test_group_state_round_trips(store: Store, fields: dict[str, Any]) -> None:
     logs = filled(store, partitions=3)._state.log_ids
     stepped(store, join("a", **fields), join("b", assignors=fields.get("assignors", ("range",))))
     group = loaded(store).group
@@ -88,7 +88,7 @@ def test_what_was_written_comes_back(store: Store, fields: dict[str, Any]) -> No
     assert facts(found) == facts(loaded(store).group)
 
 
-def test_what_did_not_change_is_not_written(store: Store) -> None:
+def test_unchanged_records_are_not_written(store: Store) -> None:
     filled(store)
     first = stepped(store, join("a"))
     assert len(first) == len(set(first))
@@ -107,7 +107,7 @@ def test_a_member_that_left_leaves_nothing_behind(store: Store) -> None:
     assert len(found.raw) == 3, "the group's epoch, its target's, and the topics it met"
 
 
-def test_what_was_deleted_is_owned_by_nobody(store: Store) -> None:
+def test_deleted_partitions_have_no_owner(store: Store) -> None:
     logs, others = filled(store, partitions=2)._state.log_ids, filled(store, name="u")._state.log_ids
     stepped(store, join("a", "t", "u"))
     stepped(store, Install(loaded(store).group.epoch, {"a": frozenset([*logs, *others])}))
@@ -137,7 +137,7 @@ def test_topics_translate_both_ways(store: Store) -> None:
 
 
 @pytest.mark.parametrize("name", ["g", "g" * 249, "ü" * 124, "g\x01", " "])
-def test_groups_whose_names_begin_alike_are_kept_apart(store: Store, name: str) -> None:
+def test_groups_with_a_common_prefix_are_separate(store: Store, name: str) -> None:
     topic = filled(store)
     names = {name, "g", "gg", "G"}
     for each in sorted(names):

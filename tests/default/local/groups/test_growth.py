@@ -1,4 +1,4 @@
-"""Topics that grow under groups: who reads the new partitions, from where, whoever added them and whenever."""
+"""Partitions that are added to a group's topics: their assignment and their starting offsets."""
 
 import re
 import threading
@@ -73,7 +73,7 @@ def test_a_member_that_subscribed_first_takes_the_partitions_that_a_producer_ask
         assert {found.get(timeout=PATIENCE_S).partition for _ in range(3)} == {0, 1, 2}
 
 
-def test_new_partitions_go_to_somebody_and_nobody_is_interrupted_for_them(store: Store) -> None:
+def test_new_partitions_are_assigned_without_interrupting_members(store: Store) -> None:
     topic, one_calls, other_calls = filled(store, 1, partitions=2), Calls(), Calls()
     one, other = (store.consumer_group("g", topic, **calls.settings()) for calls in (one_calls, other_calls))
     with one, other:
@@ -91,7 +91,7 @@ def test_new_partitions_go_to_somebody_and_nobody_is_interrupted_for_them(store:
 
 
 @pytest.mark.parametrize("how", ["latest", "error"])
-def test_partitions_that_were_added_begin_at_their_beginning_whatever_the_reset_says(store: Store, how: Any) -> None:
+def test_added_partitions_start_at_the_beginning_regardless_of_auto_offset_reset(store: Store, how: Any) -> None:
     topic = filled(store, 2, partitions=2)
     store.admin.alter_offsets("g", {FIRST: 2, SECOND: 2})
     with store.consumer_group("g", topic, auto_offset_reset=how) as group:
@@ -102,7 +102,7 @@ def test_partitions_that_were_added_begin_at_their_beginning_whatever_the_reset_
         assert [(record.partition, record.value) for record in found] == [(2, b"a"), (2, b"b")]
 
 
-def test_partitions_that_were_added_while_nobody_was_there_begin_at_their_beginning(store: Store) -> None:
+def test_partitions_added_while_the_group_was_empty_start_at_the_beginning(store: Store) -> None:
     topic = filled(store, 2)
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
         assert group.position() == {FIRST: 2}
@@ -132,7 +132,7 @@ def test_a_partition_nobody_has_read_yet_is_not_new_because_others_were(store: S
         assert group.position() == {FIRST: 1, SECOND: 2}
 
 
-def test_a_topic_created_anew_is_met_anew(store: Store) -> None:
+def test_recreated_topic_is_new_to_the_group(store: Store) -> None:
     filled(store, 2)
     with store.consumer_group("g", ["t"], auto_offset_reset="latest"):
         pass

@@ -1,4 +1,4 @@
-"""What the background thread does for members: it tells them of topics, and watches the next processes."""
+"""The heartbeat thread: topic changes, commits, and detection of dead members."""
 
 import re
 import threading
@@ -73,7 +73,7 @@ def noticed(engine: Engine, ring: list[Other]) -> list[bool]:
     return [other.file.name not in engine.member_files.names() for other in ring]
 
 
-def test_the_next_one_that_is_well_watches_what_is_behind_it(engine: Engine, ring: list[Other]) -> None:
+def test_next_healthy_member_monitors_its_successors(engine: Engine, ring: list[Other]) -> None:
     ring[1].dies()
     assert noticed(engine, ring) == [False, False, False]
     ring[0].dies()
@@ -81,7 +81,7 @@ def test_the_next_one_that_is_well_watches_what_is_behind_it(engine: Engine, rin
 
 
 @pytest.mark.parametrize("ms", [QUIET_MS, LATE_MS // 2, LATE_MS + 1])
-def test_a_death_behind_one_that_gives_no_sign_is_seen_at_once(engine: Engine, ring: list[Other], ms: int) -> None:
+def test_death_after_a_silent_member_is_detected_immediately(engine: Engine, ring: list[Other], ms: int) -> None:
     ring[0].is_silent_for(ms)
     ring[2].dies()
     assert noticed(engine, ring) == [False, False, False]
@@ -89,9 +89,7 @@ def test_a_death_behind_one_that_gives_no_sign_is_seen_at_once(engine: Engine, r
     assert noticed(engine, ring) == [False, False, True]
 
 
-def test_the_keeper_tells_of_topics_and_leaves_the_epoch_to_who_has_write(
-    tmp_path: Path, open_store: OpenStore
-) -> None:
+def test_heartbeat_thread_announces_topics_without_raising_the_epoch(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     store.topic("one")
     with store.consumer_group("g", re.compile(".*")) as group:
@@ -158,7 +156,7 @@ def last_transaction(store: Store) -> int:
         return int(transaction.id())
 
 
-def test_a_member_that_keeps_what_it_has_waits_for_nobody_who_appends(pair: tuple[Store, Group, Group]) -> None:
+def test_member_with_an_unchanged_assignment_does_not_wait_for_the_write_lock(pair: tuple[Store, Group, Group]) -> None:
     store, stays, _ = pair
     store.topic("t").append(b"x", partition=0)
     raise_epoch(stays, last_transaction(store))
@@ -191,7 +189,7 @@ def test_an_epoch_is_never_raised_to_what_it_was(pair: tuple[Store, Group, Group
     assert member_of(stays).page.epochs[member_of(stays).slot] > pending
 
 
-def test_the_keeper_gives_the_group_its_target_when_who_left_did_not(
+def test_heartbeat_thread_computes_the_target_if_the_leaving_member_did_not(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, stays, other = pair
@@ -200,7 +198,7 @@ def test_the_keeper_gives_the_group_its_target_when_who_left_did_not(
     until(lambda: has_both(stays), "what the other had is this one's")
 
 
-def test_who_leaves_gives_the_group_its_target(pair: tuple[Store, Group, Group]) -> None:
+def test_leaving_member_computes_the_target(pair: tuple[Store, Group, Group]) -> None:
     _, stays, other = pair
     other.close()
     member = member_of(stays)
@@ -210,7 +208,7 @@ def test_who_leaves_gives_the_group_its_target(pair: tuple[Store, Group, Group])
     assert len(stays.assignment) == 2
 
 
-def test_a_look_keeps_the_deadline_and_is_owed_until_it_succeeds(
+def test_refresh_records_the_deadline_and_is_retried_until_it_succeeds(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = member_of(pair[1])
@@ -223,7 +221,7 @@ def test_a_look_keeps_the_deadline_and_is_owed_until_it_succeeds(
     assert member.needs_refresh
 
 
-def test_a_change_during_a_look_is_looked_up_again(
+def test_change_during_a_refresh_causes_another_refresh(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the deadline of a member that went away meanwhile is forgotten, and its partitions never move."""
@@ -248,7 +246,7 @@ def test_of_two_deadlines_the_older_one_is_not_kept(pair: tuple[Store, Group, Gr
     assert member.needs_refresh
 
 
-def test_going_from_partition_to_partition_commits_nothing(
+def test_switching_partitions_commits_nothing(
     tmp_path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
@@ -262,7 +260,7 @@ def test_going_from_partition_to_partition_commits_nothing(
         assert {next_offset(store, at=TopicPartition("t", partition)) for partition in range(12)} == {2}
 
 
-def test_what_was_confirmed_is_committed_when_its_partition_is_taken_away(pair: tuple[Store, Group, Group]) -> None:
+def test_confirmed_offset_is_committed_when_its_partition_is_revoked(pair: tuple[Store, Group, Group]) -> None:
     """By the step that takes it: the member itself does nothing meanwhile."""
     store, stays, other = pair
     has_both_from_50(stays, other)
@@ -291,7 +289,7 @@ def test_a_group_whose_assignor_fails_does_not_keep_others_from_committing(
         until(lambda: next_offset(store) == 2, "the background thread commits")
 
 
-def test_a_member_gives_signs_of_life_while_the_background_thread_waits(
+def test_heartbeats_continue_while_the_background_thread_waits(
     tmp_path: Path, open_store: OpenStore, manual_clock: ManualClock
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
@@ -309,7 +307,7 @@ def test_a_member_gives_signs_of_life_while_the_background_thread_waits(
             goes_on.set()
 
 
-def test_the_background_thread_commits_when_the_member_waits(tmp_path: Path, open_store: OpenStore) -> None:
+def test_heartbeat_thread_commits_when_the_member_waits(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     with store.consumer_group("g", filled(store, 3), auto_commit_interval_ms=3_600_000) as group:
         records = iter(group)
@@ -320,7 +318,7 @@ def test_the_background_thread_commits_when_the_member_waits(tmp_path: Path, ope
         waiting.join()
 
 
-def test_a_member_that_asks_for_records_with_equal_offsets_is_at_work(tmp_path: Path, open_store: OpenStore) -> None:
+def test_polling_records_with_equal_offsets_counts_as_progress(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     with store.consumer_group("g", filled(store, 1, partitions=2), enable_auto_commit=False) as group:
         heartbeat, member = heartbeat_service(engine_of(store)), member_of(group)
@@ -332,7 +330,7 @@ def test_a_member_that_asks_for_records_with_equal_offsets_is_at_work(tmp_path: 
         assert list(group.members()) == [member.member_id]
 
 
-def test_what_a_removed_member_had_confirmed_is_committed_with_its_end(pair: tuple[Store, Group, Group]) -> None:
+def test_confirmed_offsets_are_committed_when_a_member_is_removed(pair: tuple[Store, Group, Group]) -> None:
     store, stays, other = pair
     has_both_from_50(stays, other)
     handed_out = [(batch[0].partition, batch[-1].offset) for batch in (stays.poll(7, timeout=0) for _ in range(2))]
@@ -342,7 +340,7 @@ def test_what_a_removed_member_had_confirmed_is_committed_with_its_end(pair: tup
     assert next_offset(store, at=TopicPartition("t", second)) == 50
 
 
-def test_an_old_position_takes_back_no_offset_of_a_partition_that_was_away_meanwhile(
+def test_stale_position_does_not_rewind_a_partition_that_had_another_owner(
     pair: tuple[Store, Group, Group],
 ) -> None:
     """Another took it, committed, and left, all while this member was busy with the record in its hand."""

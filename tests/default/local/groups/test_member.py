@@ -1,4 +1,4 @@
-"""Members of a group in one process: who has what, who is removed and comes back, topics that come and go."""
+"""Members of a group in one process: assignment, fencing and rejoining, and topic changes."""
 
 import gc
 import itertools
@@ -54,7 +54,7 @@ def topic(store: Store) -> Topic[Any, Any]:
 # Topics
 
 
-def test_a_regex_picks_up_topics_that_come(store: Store, topic: Topic[Any, Any]) -> None:
+def test_regex_matches_new_topics(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", [re.compile("t.*")], value=str) as group:
         assert [record.value for record in group.records(until="end")] == ["0", "1", "2", "3", "4", "5"]
         filled(store, 2, partitions=2, name="other")
@@ -79,7 +79,7 @@ def test_a_regex_that_matches_nothing_yet(store: Store) -> None:
         assert offsets(group.records(until=None, max_records=2, timeout=PATIENCE_S)) == [0, 1]
 
 
-def test_a_topic_created_anew_begins_anew(store: Store, topic: Topic[Any, Any]) -> None:
+def test_recreated_topic_is_read_from_the_beginning(store: Store, topic: Topic[Any, Any]) -> None:
     filled(store, 1, name="u")
     with store.consumer_group("g", [topic, "u"]) as group:
         list(group.records(until="end"))
@@ -93,7 +93,7 @@ def test_a_topic_created_anew_begins_anew(store: Store, topic: Topic[Any, Any]) 
         assert group.committed() == {FIRST: 2}
 
 
-def test_a_topic_deleted_with_its_records_in_hand(store: Store) -> None:
+def test_topic_deleted_with_records_in_flight(store: Store) -> None:
     topic = filled(store, 1000)
     with store.consumer_group("g", topic) as group:
         one(group)
@@ -102,7 +102,7 @@ def test_a_topic_deleted_with_its_records_in_hand(store: Store) -> None:
     assert next_offset(store) is None
 
 
-def test_deleting_a_topic_deletes_what_was_committed_of_it(store: Store, topic: Topic[Any, Any]) -> None:
+def test_deleting_a_topic_deletes_its_offsets(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         list(group.records(until="end"))
     store.delete_topic("t")
@@ -116,7 +116,7 @@ def test_an_unknown_topic_is_refused_on_entry(store: Store) -> None:
 
 
 @pytest.mark.parametrize("topics", [[], [5], 5, None, [re.compile(b"t")]])
-def test_topics_that_are_none(store: Store, topics: Any) -> None:
+def test_invalid_topics_are_refused(store: Store, topics: Any) -> None:
     with pytest.raises((ConfigError, TypeError)):
         store.consumer_group("g", topics)
 
@@ -306,7 +306,7 @@ def test_a_removed_member_may_not_commit_and_iterating_joins_again(store: Store,
     assert member_files(store) == 0
 
 
-def test_without_on_lost_the_removed_one_is_told_by_on_revoked(store: Store, topic: Topic[Any, Any]) -> None:
+def test_on_revoked_is_called_if_there_is_no_on_lost(store: Store, topic: Topic[Any, Any]) -> None:
     seen: list[Names] = []
     with store.consumer_group("g", topic, on_revoked=lambda _group, names: seen.append(names)) as group:
         one(group)
@@ -315,7 +315,7 @@ def test_without_on_lost_the_removed_one_is_told_by_on_revoked(store: Store, top
         assert seen == [[FIRST]]
 
 
-def test_what_a_fenced_member_still_hands_out_is_in_nobody_elses_hand(store: Store, manual_clock: ManualClock) -> None:
+def test_records_of_a_fenced_member_are_not_in_flight_elsewhere(store: Store, manual_clock: ManualClock) -> None:
     topic, other_topic = filled(store, 100), filled(store, 100, name="u")
     with store.consumer_group("g", topic) as fenced:
         records = iter(fenced)
@@ -347,7 +347,7 @@ def test_a_member_stuck_in_its_loop_is_removed(store: Store) -> None:
 
 
 @pytest.mark.parametrize("how", ["joins", "waited"])
-def test_a_member_that_never_asks_is_removed(store: Store, topic: Topic[Any, Any], how: str) -> None:
+def test_member_that_never_polls_is_removed(store: Store, topic: Topic[Any, Any], how: str) -> None:
     with store.consumer_group("g", topic, max_poll_interval_ms=100) as idle:
         if how == "waited":
             list(idle.records(until="end"))
@@ -379,7 +379,7 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
         assert calls.seen[1:] == [("lost", [FIRST]), ("assigned", [FIRST])]
 
 
-def test_others_in_the_process_go_on_when_one_was_removed_by_others(store: Store, manual_clock: ManualClock) -> None:
+def test_other_members_continue_after_one_was_removed(store: Store, manual_clock: ManualClock) -> None:
     from kafkalite.local.groups.state_machine import Fence
 
     topic, other_topic = filled(store, 100), filled(store, 100, name="u")
@@ -497,7 +497,7 @@ def test_a_topic_is_deleted_while_its_partitions_are_assigned(store: Store) -> N
     ],
     ids=["no-mapping", "nobody-at-all", "a-stranger", "nothing", "unknown", "number", "none"],
 )  # fmt: skip
-def test_a_strategy_that_is_none(store: Store, topic: Topic[Any, Any], strategy: Any) -> None:
+def test_invalid_strategy_is_refused(store: Store, topic: Topic[Any, Any], strategy: Any) -> None:
     with (
         pytest.raises(ConfigError),
         store.consumer_group("g", topic, partition_assignment_strategy=strategy),
@@ -534,7 +534,7 @@ def test_each_strategy_gives_every_partition_to_somebody(store: Store, strategy:
 # Callbacks
 
 
-def test_callbacks_say_what_comes_and_what_goes(store: Store) -> None:
+def test_callbacks_report_assigned_and_revoked_partitions(store: Store) -> None:
     topic, one_calls, other_calls = filled(store, partitions=2), Calls(), Calls()
     with store.consumer_group("g", topic, **one_calls.settings()) as member:
         assert one_calls.seen == [("assigned", [FIRST, SECOND])]
@@ -551,7 +551,7 @@ def test_callbacks_say_what_comes_and_what_goes(store: Store) -> None:
     assert one_calls.seen[3:] == [("revoked", [FIRST, SECOND])]
 
 
-def test_what_goes_is_committed_before_on_revoked_is_called(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_revoked_partitions_are_committed_before_on_revoked(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[int | None] = []
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, on_revoked=lambda one, _: seen.append(one.committed().get(SECOND))) as group:
@@ -563,7 +563,7 @@ def test_what_goes_is_committed_before_on_revoked_is_called(store: Store, monkey
             assert seen == [6]
 
 
-def test_on_revoked_may_still_commit_what_goes(store: Store) -> None:
+def test_on_revoked_may_commit_revoked_partitions(store: Store) -> None:
     topic, seen = filled(store, partitions=1), []
 
     def commit(group: Group, partitions: Names) -> None:
@@ -606,7 +606,7 @@ def test_a_callback_that_raises_on_entry_leaves_no_member(store: Store, topic: T
         assert list(group.members().values()) == [[FIRST]]
 
 
-def test_a_callback_that_raises_on_leaving_leaves_all_the_same(store: Store, topic: Topic[Any, Any]) -> None:
+def test_member_leaves_even_if_a_callback_raises(store: Store, topic: Topic[Any, Any]) -> None:
     def fail(_group: Group, _partitions: Names) -> None:
         raise RuntimeError("no")
 
@@ -625,7 +625,7 @@ def test_a_removed_member_logs_why_its_records_come_again(
     assert "max_poll_interval_ms" in caplog.text
 
 
-def test_a_step_that_ends_late_takes_no_progress_in_a_partition_that_came_back(store: Store) -> None:
+def test_late_step_does_not_discard_progress_in_a_returned_partition(store: Store) -> None:
     """A thread may stand still between its commit and what it does behind it."""
     topic = filled(store, 5, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
@@ -654,7 +654,7 @@ def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_aga
     assert len(seen) == 10
 
 
-def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it_was(store: Store) -> None:
+def test_partition_returned_by_another_members_step_keeps_its_position(store: Store) -> None:
     topic, elsewhere = filled(store, 5, partitions=2), store.topic("elsewhere")
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
         seen, give_up = group.poll(2), group._member._release
@@ -672,7 +672,7 @@ def test_a_partition_that_the_step_of_another_member_gives_back_goes_on_where_it
     assert len(seen) == 10
 
 
-def test_the_first_offset_of_a_group_takes_back_nothing_that_another_member_read_meanwhile(store: Store) -> None:
+def test_starting_offset_does_not_rewind_another_members_commit(store: Store) -> None:
     topic, seen = filled(store, 5, partitions=2), []
     bounds_of, others = OwnedPartitions._bounds_of, [store.consumer_group("g", topic)]
 

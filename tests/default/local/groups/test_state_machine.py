@@ -1,4 +1,4 @@
-"""The consumer group's state machine, case by case; stories are in `golden`, storms in `test_group_simulation`."""
+"""The consumer group's state machine, case by case. See also `golden/` and `test_state_machine_simulation`."""
 
 from pathlib import Path
 from typing import get_args
@@ -82,7 +82,7 @@ def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
         group.step(Leave("b"), 0)
 
 
-def test_the_picture_is_drawn_from_the_table() -> None:
+def test_state_diagram_is_generated_from_the_table() -> None:
     compare(Path(__file__).with_name("golden") / "picture.mermaid", state_diagram() + "\n")
     assert state_diagram().count("-->") == sum(
         len(
@@ -94,7 +94,7 @@ def test_the_picture_is_drawn_from_the_table() -> None:
 
 
 @pytest.mark.parametrize("event", [Leave("x"), Gone("x"), Fence("x", "why"), Owns("x", 1)])
-def test_a_stranger_is_told_to_join(event: Event) -> None:
+def test_unknown_member_is_refused(event: Event) -> None:
     group = group_of(a=parts(1))
     with pytest.raises(GroupError, match="x is not, or no longer, a member of group 'g': join again") as caught:
         group.step(event, 0)
@@ -105,7 +105,7 @@ def test_a_stranger_is_told_to_join(event: Event) -> None:
 # Giving up and taking
 
 
-def test_each_partition_given_up_is_free_at_once_while_others_are_not_yet() -> None:
+def test_each_released_partition_is_free_immediately() -> None:
     group = group_of(a=parts(1, 2, 3), b=parts())
     retarget(group, a=parts(1), b=parts(2, 3))
     group.changed.clear()
@@ -119,14 +119,14 @@ def test_each_partition_given_up_is_free_at_once_while_others_are_not_yet() -> N
     assert group.members["a"].deadline_ms is None
 
 
-def test_what_does_not_move_is_not_even_written() -> None:
+def test_unchanged_members_are_not_written() -> None:
     group = group_of(a=parts(1), b=parts(2))
     assert group.step(Owns("a", 2, parts(1)), 0) == []
     assert group.step(Owns("b", 2), 0) == []
     assert group.changed == set()
 
 
-def test_a_heartbeat_of_an_old_epoch_gives_nothing_up() -> None:
+def test_heartbeat_with_an_old_epoch_releases_nothing() -> None:
     """It was sent before the member knew what it is to give up, and says nothing of it."""
     group = group_of(a=parts(), b=parts())
     group.step(Owns("a", 2), 0)
@@ -138,14 +138,14 @@ def test_a_heartbeat_of_an_old_epoch_gives_nothing_up() -> None:
     assert group.owner(1) == "b"
 
 
-def test_a_claim_on_what_another_owns_is_fenced_and_on_what_is_deleted_is_not() -> None:
+def test_claiming_another_members_partition_is_fenced_but_a_deleted_one_is_not() -> None:
     group = group_of(a=parts(1), b=parts(2))
     with pytest.raises(GroupError, match="claims partition 2, and b owns it"):
         group.step(Owns("a", 2, parts(1, 2)), 0)
     assert group.step(Owns("a", 2, parts(1, 77)), 0) == []
 
 
-def test_a_member_without_a_target_stays_at_epoch_0_and_is_told_nothing() -> None:
+def test_member_without_a_target_stays_at_epoch_0_without_outputs() -> None:
     """Its first `Assigned` is its first assignment: who reads until the end waits for it."""
     group = group_of(a=parts(1))
     assert group.step(Join("b", ("t",)), 0) == [NeedsTarget(2)]
@@ -165,7 +165,7 @@ def test_a_target_for_an_older_epoch_and_the_same_target_again_are_ignored() -> 
 # Joining
 
 
-def test_a_static_member_that_returns_with_the_same_wishes_leaves_the_epoch() -> None:
+def test_static_member_rejoining_with_the_same_subscription_keeps_the_epoch() -> None:
     group = GroupStateMachine("g")
     group.step(Join("a", ("t", "u"), instance_id="A"), 0)
     group.step(Install(1, {"a": parts(1)}), 0)
@@ -202,7 +202,7 @@ def test_a_member_may_take_an_instance_id_that_no_other_member_has() -> None:
     assert group.check() == []
 
 
-def test_leaving_twice_for_now_prolongs_nothing() -> None:
+def test_repeated_static_leave_does_not_extend_the_deadline() -> None:
     group = GroupStateMachine("g")
     group.step(Join("a", ("t",), instance_id="A", session_timeout_ms=100), 0)
     group.step(Leave("a", is_final=False), 0)
@@ -213,7 +213,7 @@ def test_leaving_twice_for_now_prolongs_nothing() -> None:
     assert group.state is GroupState.EMPTY
 
 
-def test_members_whose_time_is_over_together_make_one_new_epoch() -> None:
+def test_members_that_expire_together_raise_the_epoch_once() -> None:
     group = GroupStateMachine("g")
     for name in ("a", "b", "c"):
         group.step(Join(name, ("t",), instance_id=name, session_timeout_ms=100), 0)
@@ -225,7 +225,7 @@ def test_members_whose_time_is_over_together_make_one_new_epoch() -> None:
 # Topics
 
 
-def test_a_member_is_told_that_its_topic_is_gone() -> None:
+def test_member_is_notified_of_a_deleted_topic() -> None:
     group = group_of(a=parts(1, 2), b=parts(3))
     assert group.step(TopicsChanged(parts(2, 3)), 0) == [NeedsTarget(3), Assigned("a", 2, parts(2), parts())]
     assert group.changed == {"", "a"}
@@ -238,7 +238,7 @@ def test_topics_that_change_do_not_wake_an_empty_group() -> None:
     assert (group.epoch, group.changed) == (0, set())
 
 
-def test_patterns_that_mean_something_else_change_what_the_member_wants() -> None:
+def test_new_pattern_matches_change_the_subscription() -> None:
     group = GroupStateMachine("g")
     group.step(Join("a", ("t", "u1"), patterns=("u.*",), instance_id="A"), 0)
     group.step(TopicsChanged(parts(), {"a": ("t", "u2")}), 0)
@@ -260,7 +260,7 @@ def test_a_group_whose_topic_went_while_it_was_not_loaded_catches_up_with_the_fi
 # What an assignor is given, and who is asked
 
 
-def test_an_assignor_is_told_the_target_and_not_what_is_in_hand() -> None:
+def test_assignor_receives_the_target_and_not_the_current_assignment() -> None:
     """A move that is under way is not undone by the next target."""
     group = group_of(a=parts(1, 2), b=parts())
     retarget(group, a=parts(1), b=parts(2))
@@ -276,14 +276,14 @@ def test_an_assignor_is_told_the_target_and_not_what_is_in_hand() -> None:
         ([("range", "sticky"), ("sticky", "range")], "range"),
     ],
 )
-def test_the_strategy_is_a_common_one_that_most_like_best(lists: list[tuple[str, ...]], chosen: str) -> None:
+def test_most_preferred_common_strategy_is_chosen(lists: list[tuple[str, ...]], chosen: str) -> None:
     group = GroupStateMachine("g")
     for number, names in enumerate(lists):
         group.step(Join(f"m{number}", ("t",), assignors=names), 0)
     assert group.assignor("default") == chosen
 
 
-def test_a_new_vote_needs_a_new_target_and_an_idle_change_of_mind_does_not() -> None:
+def test_only_a_changed_vote_needs_a_new_target() -> None:
     group = GroupStateMachine("g")
     group.step(Join("a", ("t",), assignors=("range",)), 0)
     group.step(Install(1, {}), 0)
@@ -294,7 +294,7 @@ def test_a_new_vote_needs_a_new_target_and_an_idle_change_of_mind_does_not() -> 
 # Loading
 
 
-def test_a_loaded_group_gives_those_who_owe_something_one_more_interval() -> None:
+def test_loading_gives_members_without_a_deadline_one_more_interval() -> None:
     members = [
         ConsumerGroupMember(
             "a", ("t",), rebalance_timeout_ms=500, epoch=3, state=MemberState.UNREVOKED_PARTITIONS, revoking=parts(1)
@@ -314,7 +314,7 @@ def test_a_loaded_group_gives_those_who_owe_something_one_more_interval() -> Non
     assert GroupStateMachine.load("g", 5, 4, members, target, 10_000, target_deadline_ms=3).next_deadline() == 3
 
 
-def test_an_empty_group_is_loaded_with_its_epoch_and_owes_nothing() -> None:
+def test_empty_group_is_loaded_with_its_epoch_and_no_deadline() -> None:
     group = GroupStateMachine.load("g", 7, 3, [], {}, now_ms=0)
     assert (group.state, group.next_deadline()) == (GroupState.EMPTY, None)
     assert group.step(Join("a", ("t",)), 0) == [NeedsTarget(8)]
@@ -343,7 +343,7 @@ def test_an_empty_group_is_loaded_with_its_epoch_and_owes_nothing() -> None:
         ),
     ],
 )
-def test_the_checker_sees(broken: object, complaint: str) -> None:
+def test_check_detects_violations(broken: object, complaint: str) -> None:
     group = group_of(a=parts(1), b=parts(2))
     assert group.check() == []
     broken(group)  # type: ignore[operator]

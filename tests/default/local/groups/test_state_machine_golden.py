@@ -1,4 +1,4 @@
-"""Golden scripts of groups: `golden/*.txt`, rewritten with REWRITE=1; the language is `group_script`."""
+"""Golden scripts of groups: `golden/*.txt`, rewritten with REWRITE=1; `script.py` defines the language."""
 
 from pathlib import Path
 

@@ -18,12 +18,12 @@ SEEDS = range(1, 121)
 EVENTS = 250
 
 
-def test_storms_leave_no_partition_with_two_owners_or_none() -> None:
+def test_random_events_leave_each_partition_with_one_owner() -> None:
     for seed in SEEDS[:15]:
         World(seed).run(EVENTS)
 
 
-def test_a_storm_installs_a_target_that_was_computed_before_its_topic_went_unheard() -> None:
+def test_target_computed_before_an_unnoticed_topic_deletion_is_installed() -> None:
     World(99016857117).run(EVENTS * 4)
 
 

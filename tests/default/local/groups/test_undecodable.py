@@ -1,4 +1,4 @@
-"""Records that cannot be decoded, without `on_error`: they raise in their place, and the group goes on behind them."""
+"""Records that cannot be decoded, without `on_error`: each raises an error, and the group continues after it."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,13 +40,13 @@ def collected(records: Iterator[Any]) -> list[Any]:
             found.append(f"bad {error.record and error.record.offset}")
 
 
-def test_iterating_goes_past_what_cannot_be_decoded(store: Store, spoiled: Topic[Any, Any]) -> None:
+def test_iteration_continues_after_an_undecodable_record(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
         assert collected(group.records(until="end")) == [1, "bad 1", 3, "bad 3", 5]
     assert next_offset(store) == 5
 
 
-def test_a_new_loop_goes_on_behind_the_record_that_was_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
+def test_new_loop_continues_after_the_record_that_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
         found: list[Any] = []
         for position in (1, 3):
@@ -85,7 +85,7 @@ def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[An
         assert next(batches).values == [3]
 
 
-def test_poll_of_a_part_loses_nothing_behind_a_bad_record(store: Store) -> None:
+def test_partial_poll_loses_no_record_after_a_bad_one(store: Store) -> None:
     store.topic("t").append_many([b"0", b"{", b"2", b"3", b"4"])
     with store.consumer_group("g", store.topic("t", value=kafkalite.JSON), on_error="skip") as group:
         found = [[record.value for record in group.poll(3, timeout=0)] for _ in range(3)]

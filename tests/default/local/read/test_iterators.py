@@ -135,7 +135,7 @@ def test_a_time_finds_the_first_record_at_or_after_it_to_the_millisecond(store: 
     assert len(list(topic.read(until=at(RECENT + 500.5)))) == 501
 
 
-def test_an_offset_needs_one_partition_and_may_be_the_only_ones(store: Store) -> None:
+def test_plain_offset_requires_a_single_partition(store: Store) -> None:
     topic = numbered(store, partitions=2)
     assert values(topic.read(1, start=3, until=6)) == [b"3", b"4", b"5"]
     assert values(store.topic("one").read(start=0, until=0)) == []
@@ -194,7 +194,7 @@ def test_a_naive_datetime_is_refused(store: Store, name: str, position: datetime
     ids=repr,
 )
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_what_is_no_position_is_refused_with_what_is_valid(store: Store, position: Any, partitions: int) -> None:
+def test_invalid_position_error_lists_the_valid_forms(store: Store, position: Any, partitions: int) -> None:
     topic = numbered(store, partitions=partitions, count=1)
     for name in ("start", "until"):
         for read in (topic.read, topic.batches):
@@ -212,7 +212,7 @@ def test_no_start_is_refused(store: Store) -> None:
 
 
 @pytest.mark.parametrize("start", [11, 2**63 - 1])
-def test_a_start_beyond_the_end_is_out_of_range_and_says_what_there_is(store: Store, start: int) -> None:
+def test_start_beyond_the_end_is_out_of_range_and_reports_the_range(store: Store, start: int) -> None:
     topic = numbered(store)
     with pytest.raises(
         OffsetOutOfRangeError, match=rf"start={start} .*topic 't', partition 0, .*offsets 0 to 10"
@@ -232,7 +232,7 @@ def test_a_mapping_of_a_partition_that_is_not_there_is_refused(store: Store) -> 
             numbered(store).read(**{name: {1: 0}})
 
 
-def test_the_end_is_that_of_the_call_whatever_comes_before_it_is_reached(store: Store) -> None:
+def test_end_is_fixed_at_the_call(store: Store) -> None:
     topic = numbered(store, count=3)
     records = topic.read()
     batches = topic.batches(until="latest")
@@ -321,7 +321,7 @@ def test_the_tail_is_of_ten_records_and_of_an_empty_topic_empty(store: Store) ->
 
 
 @pytest.mark.parametrize("n", [-1, 1.0, "10", None])
-def test_a_tail_of_no_number_is_refused(store: Store, n: Any) -> None:
+def test_invalid_tail_count_is_refused(store: Store, n: Any) -> None:
     with pytest.raises(ConfigError, match=r"tail\(.*\) is not valid: pass the number of records"):
         numbered(store).tail(n)
 
@@ -329,7 +329,7 @@ def test_a_tail_of_no_number_is_refused(store: Store, n: Any) -> None:
 # Following
 
 
-def test_a_follower_gets_what_is_there_and_what_comes(store: Store) -> None:
+def test_follower_receives_existing_and_new_records(store: Store) -> None:
     topic = numbered(store, partitions=2, count=2)
     following = topic.read(until=None)
     assert len(list(islice(following, 4))) == 4
@@ -369,7 +369,7 @@ def test_a_follower_is_woken_by_another_thread(store: Store) -> None:
 # Raising
 
 
-def test_records_that_cannot_be_read_raise_in_their_place_and_reading_goes_on(store: Store) -> None:
+def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
     raw, topic = store.topic("t", partitions=2), store.topic("t", key=str, value=int)
     eight = b"\0" * 8
     raw.append_many(
@@ -401,7 +401,7 @@ def test_records_that_cannot_be_read_raise_in_their_place_and_reading_goes_on(st
     assert caught.value.record == ("t", 1, 1, 2, b"k", b"bad", (("h", b"1"),))
 
 
-def test_a_follower_goes_on_behind_what_it_cannot_read(store: Store) -> None:
+def test_follower_continues_after_an_undecodable_record(store: Store) -> None:
     raw, topic = store.topic("t"), store.topic("t", value=int)
     following = topic.read(until=None)
     for bad in (b"one", b"two"):
@@ -436,9 +436,7 @@ class _Interrupted(BaseException):
 
 
 @pytest.mark.parametrize("how", ["of a topic", "of a store", "by batch"])
-def test_an_interrupted_follower_goes_on_when_it_is_asked_again(
-    store: Store, monkeypatch: pytest.MonkeyPatch, how: str
-) -> None:
+def test_interrupted_follower_resumes(store: Store, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
     topic = numbered(store, count=1)
     following: Iterator[Any] = {
         "of a topic": lambda: topic.read(until=None),

@@ -50,7 +50,7 @@ def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, top
     assert offsets(engine, 0, partition=1) == []
 
 
-def test_a_reader_at_the_end_goes_on_when_there_is_more(engine: Engine, topic: TopicState) -> None:
+def test_reader_at_the_end_continues_after_an_append(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 21)
     assert not found.has_next()
     assert found.next_batch() is None
@@ -116,9 +116,7 @@ def test_a_damaged_batch_is_an_error_and_its_neighbours_are_read(path: Path) -> 
         assert store.check().ok
 
 
-def test_a_pointer_that_moved_is_followed_once_more(
-    engine: Engine, topic: TopicState, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_moved_batch_is_looked_up_again(engine: Engine, topic: TopicState, monkeypatch: pytest.MonkeyPatch) -> None:
     found = LogReader(engine, topic, 0, 0)
     assert found.has_next()
     found._rows = [row._replace(position=row.position + 8) for row in found._rows]
@@ -127,7 +125,7 @@ def test_a_pointer_that_moved_is_followed_once_more(
     assert list(fetched.columns.offsets) == [0]
 
 
-def test_more_batches_than_one_look_up_brings(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_batches_than_one_lookup_returns(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     catalog_changes.create_topic(engine, "t", 1, {})
     engine.commit(Operation([Append(LOG, batch(b"x")) for _ in range(100)]))
     monkeypatch.setattr(log_reader, "LOOKUP_ROWS", 7)

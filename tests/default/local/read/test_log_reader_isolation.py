@@ -81,7 +81,7 @@ def seen(engine: Engine, topic: TopicState) -> list[bytes | None]:
     return read(LogReader(engine, topic, 0, 0))
 
 
-def test_an_undecided_batch_hides_itself_and_all_behind_it(engine: Engine, topic: TopicState, encode: Encode) -> None:
+def test_undecided_batch_hides_itself_and_later_batches(engine: Engine, topic: TopicState, encode: Encode) -> None:
     engine.commit(append(b"before"))
     Wire(engine, encode, 5).send(b"open")
     engine.commit(append(b"behind"))
@@ -117,7 +117,7 @@ def test_one_producers_transactions_are_decided_each_for_itself(
     assert seen(engine, topic) == [b"0", b"0", b"3", b"3"]
 
 
-def test_a_reader_that_waits_goes_on_when_it_is_decided(engine: Engine, topic: TopicState, encode: Encode) -> None:
+def test_waiting_reader_continues_when_the_transaction_ends(engine: Engine, topic: TopicState, encode: Encode) -> None:
     one, two = Wire(engine, encode, 5), Wire(engine, encode, 6)
     found = LogReader(engine, topic, 0, 0)
     one.send(b"1")
@@ -258,7 +258,7 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
         assert store.check().ok
 
 
-def test_a_follower_goes_on_after_old_records_were_removed(tmp_path: Path, encode: Encode) -> None:
+def test_follower_continues_after_old_records_were_removed(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
         one = Wire(engine_of(store), encode, 5)

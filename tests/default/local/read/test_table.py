@@ -46,7 +46,7 @@ def assert_same(topic: Topic[bytes, bytes | None], histories: Histories) -> None
         assert [(record.offset, record.value) for record in topic.read(key=key)] == history
 
 
-def test_a_table_is_what_a_dictionary_would_be(
+def test_table_matches_a_dictionary_model(
     open_store: OpenStore, path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draw = random.Random(seed)
@@ -146,7 +146,7 @@ def test_without_the_index_a_key_is_read_and_nothing_else(store: Store) -> None:
             call()
 
 
-def test_a_key_that_its_sender_put_elsewhere_is_found_there(store: Store) -> None:
+def test_key_sent_to_an_explicit_partition_is_found_there(store: Store) -> None:
     topic = store.topic("t", partitions=2, key_index=True)
     other = 1 - topic._encoder.partition_of(b"a")
     sent = topic.append(b"1", key=b"a", partition=other)
@@ -163,7 +163,7 @@ def append_later(topic: Topic[bytes, bytes | None], batch: SealedBatch) -> None:
     engine_of(topic._store).decide(lambda _: [Append(state.log_ids[0], batch, state)], waits=False)
 
 
-def test_what_is_appended_and_not_flushed_is_flushed_for_who_asks(store: Store) -> None:
+def test_lookup_flushes_an_unflushed_record(store: Store) -> None:
     topic = store.topic("t", key_index=True)
     topic.append(b"old", key=b"a")
     append_later(topic, native.encode([b"new"], keys=[b"a"], base_timestamp=0))
@@ -208,7 +208,7 @@ def test_an_append_takes_place_only_after_the_record_that_was_expected(store: St
 
 
 @pytest.mark.parametrize("arguments", [{"key": None}, {"expected_key_offset": -2}, {"expected_key_offset": "0"}])
-def test_an_expectation_that_makes_no_sense_is_refused(store: Store, arguments: dict[str, object]) -> None:
+def test_invalid_expectation_is_refused(store: Store, arguments: dict[str, object]) -> None:
     topic = store.topic("t", key_index=True)
     with pytest.raises(ConfigError, match="expected_key_offset"):
         topic.append(b"x", **{"key": b"a", "expected_key_offset": 0} | arguments)  # type: ignore[arg-type]
@@ -217,7 +217,7 @@ def test_an_expectation_that_makes_no_sense_is_refused(store: Store, arguments: 
     assert topic.end_offsets() == {0: 0}
 
 
-def test_writers_who_expect_lose_no_update(store: Store) -> None:
+def test_conditional_appends_lose_no_update(store: Store) -> None:
     topic = store.topic("t", partitions=2, value=int, key_index=True)
 
     def add_one(number: int) -> None:

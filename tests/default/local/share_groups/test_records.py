@@ -1,4 +1,4 @@
-"""The records of share groups: given up and taken to the dead letters, undecodable, damaged, removed."""
+"""The records of share groups: archiving and dead letters; undecodable, damaged and removed records."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -47,7 +47,7 @@ def test_rejected_without_a_dead_letter_topic_is_archived_counted_and_logged(
     assert drained(store, jobs) == []
 
 
-def test_given_up_goes_to_the_dead_letter_topic_with_why(store: Store) -> None:
+def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: Store) -> None:
     topic, dead = store.topic("jobs", partitions=2), store.topic("dead", partitions=3)
     topic.append(b"bad", key=b"k", partition=1, headers=[("h", b"v")], timestamp_ms=5)
     topic.append(b"poison", partition=0)
@@ -133,9 +133,7 @@ def test_a_retry_is_not_left_to_retention(store: Store) -> None:
     assert store.admin.groups("g")[0].partitions[0].delayed == 1
 
 
-def test_deleted_dead_letter_topic_is_said_and_what_was_acquired_is_not_lost(
-    store: Store, jobs: Topic[bytes, int]
-) -> None:
+def test_deleted_dead_letter_topic_raises_and_loses_no_acquired_record(store: Store, jobs: Topic[bytes, int]) -> None:
     dead = store.topic("dead")
     group = store.share_group("g", [jobs], dead_letter=dead)
     group.__enter__()
@@ -164,7 +162,7 @@ class Job:
     number: int
 
 
-def test_undecodable_record_is_raised_in_its_place_and_rejected_by_going_on(store: Store) -> None:
+def test_undecodable_record_raises_and_the_next_request_rejects_it(store: Store) -> None:
     raw, dead = store.topic("jobs"), store.topic("dead")
     raw.append_many([b'{"number": 0}', b"nonsense", b'{"number": 2}'])
     topic = store.topic("jobs", value=Job)
@@ -214,7 +212,7 @@ def test_poll_gives_what_is_before_an_undecodable_record_then_raises(store: Stor
         assert group.archived_count == 0
 
 
-def test_damaged_batch_is_raised_and_what_is_behind_it_goes_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_batch_raises_and_later_records_are_delivered(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = store.topic("jobs", value=int)
     for value in range(3):
         topic.append(value)
@@ -280,7 +278,7 @@ def test_a_member_holds_a_limited_number_of_bytes(store: Store, monkeypatch: pyt
         assert [list(rows) for rows in member._held._rows.values()] == [[7, 8, 9]]
 
 
-def test_deleted_topic_is_said(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_deleted_topic_raises(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         records = iter(group)
         next(records)
@@ -289,7 +287,7 @@ def test_deleted_topic_is_said(store: Store, jobs: Topic[bytes, int]) -> None:
             next(records)
 
 
-def test_topic_created_anew_has_no_share_state_of_the_old_one(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_recreated_topic_does_not_inherit_share_state(store: Store, jobs: Topic[bytes, int]) -> None:
     assert len(drained(store, jobs)) == 10
     store.delete_topic("jobs")
     topic = store.topic("jobs", value=int)

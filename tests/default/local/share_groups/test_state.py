@@ -1,4 +1,4 @@
-"""Share state in a store: locks that end, are lost or late, and what survives; whose group an id is."""
+"""Share state in a store: expired and lost locks, what is durable, and the type of a group id."""
 
 from pathlib import Path
 
@@ -31,7 +31,9 @@ def jobs(store: Store) -> Topic[bytes, int]:
 # Late
 
 
-def test_late_word_is_refused_at_once(store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock) -> None:
+def test_late_acknowledgement_is_refused_immediately(
+    store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
+) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
         [record] = group.poll(1)
         manual_clock.jump(60)
@@ -41,7 +43,7 @@ def test_late_word_is_refused_at_once(store: Store, jobs: Topic[bytes, int], man
     assert drained(store, jobs)[0] == (0, 2)
 
 
-def test_word_that_is_late_when_it_is_said_is_refused_by_commit(
+def test_acknowledgement_that_is_written_late_is_refused_by_commit(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
@@ -56,7 +58,7 @@ def test_word_that_is_late_when_it_is_said_is_refused_by_commit(
     assert drained(store, jobs)[:3] == [(0, 2), (1, 2), (2, 2)]
 
 
-def test_what_was_acquired_and_is_late_is_not_handed_out(
+def test_record_with_an_expired_lock_is_not_delivered(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
@@ -73,7 +75,9 @@ def test_what_was_acquired_and_is_late_is_not_handed_out(
     drained(store, jobs)
 
 
-def test_lock_of_another_boot_has_ended(open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_of_another_boot_has_expired(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store = open_store(tmp_path / "store")
     jobs = store.topic("jobs", value=int)
     jobs.append_many(range(3))
@@ -85,7 +89,7 @@ def test_lock_of_another_boot_has_ended(open_store: OpenStore, tmp_path: Path, m
     assert drained(store, jobs) == [(0, 2), (1, 2), (2, 1)]
 
 
-def test_locks_go_with_the_index_and_what_was_accepted_stays(open_store: OpenStore, tmp_path: Path) -> None:
+def test_index_rebuild_drops_locks_and_keeps_acknowledgements(open_store: OpenStore, tmp_path: Path) -> None:
     path = tmp_path / "store"
     store = open_store(path)
     jobs = store.topic("jobs", value=int)
@@ -105,7 +109,7 @@ def test_locks_go_with_the_index_and_what_was_accepted_stays(open_store: OpenSto
     assert sorted(drained(store, jobs)) == [(0, 1), (2, 2), (3, 1), (4, 1), (5, 1)]
 
 
-def test_locks_are_no_part_of_what_is_checked_and_damage_to_them_frees(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_check_ignores_locks_and_damaged_locks_free_their_records(store: Store, jobs: Topic[bytes, int]) -> None:
     group = store.share_group("g", [jobs])
     group.__enter__()
     group.poll(3)
@@ -139,9 +143,7 @@ def test_consumer_group_with_members_is_refused_and_an_empty_one_changes_its_typ
         assert internal_logs.state(transaction, internal_logs.OFFSETS_LOG, state.key()) is None
 
 
-def test_state_of_a_newer_version_and_damaged_state_are_said_and_not_written_over(
-    store: Store, jobs: Topic[bytes, int]
-) -> None:
+def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs: Topic[bytes, int]) -> None:
     from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch
     from kafkalite.storage import internal_logs
 

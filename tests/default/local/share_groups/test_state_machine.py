@@ -1,4 +1,4 @@
-"""The share partition: golden scripts, the table walked, a simulator of members that take, say, die and are late."""
+"""The share partition: golden scripts, the transition table, and a simulation of members that crash or are late."""
 
 import random
 from collections import Counter
@@ -150,7 +150,7 @@ def in_state(state: RecordState) -> SharePartition:
 
 @pytest.mark.parametrize("state", RecordState)
 @pytest.mark.parametrize("acknowledge_type", sorted(AcknowledgeType))
-def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(
+def test_acknowledgements_follow_the_transition_table_or_are_refused(
     state: RecordState, acknowledge_type: AcknowledgeType
 ) -> None:
     partition = in_state(state)
@@ -162,7 +162,7 @@ def test_what_an_owner_says_follows_the_table_and_is_refused_otherwise(
 
 
 @pytest.mark.parametrize("state", RecordState)
-def test_nobody_says_anything_about_what_another_holds(state: RecordState) -> None:
+def test_acknowledging_another_members_records_is_refused(state: RecordState) -> None:
     partition = in_state(state)
     before = partition.spans
     for acknowledge_type in AcknowledgeType:
@@ -247,7 +247,7 @@ def test_lock_counts_only_where_the_snapshot_has_an_available_record() -> None:
 
 
 @pytest.mark.parametrize("damage", ["overlap", "owner", "done", "fresh", "alike", "deadline", "count"])
-def test_check_finds_what_is_wrong(damage: str) -> None:
+def test_check_detects_violations(damage: str) -> None:
     partition = in_state(RecordState.ACQUIRED)
     spans = partition.spans
     match damage:
@@ -442,7 +442,7 @@ def simulate_many(count: int, *, loses_locks: bool) -> Counter[str]:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("loses_locks", [False, True])
-def test_no_record_is_lost_or_in_two_hands_or_delivered_too_often(loses_locks: bool) -> None:
+def test_no_record_is_lost_or_acquired_twice_or_delivered_too_often(loses_locks: bool) -> None:
     counts = simulate_many(60, loses_locks=loses_locks)
     assert all(counts[name] > 100 for name in ("Acquired", "Refused", "Freed", "Archived")), counts
 

@@ -72,7 +72,7 @@ def test_member_that_left_is_fenced(store: Store) -> None:
         tx.send_offsets({ZERO: 1}, left)
 
 
-def test_member_that_leaves_before_the_commit_takes_the_whole_transaction_with_it(store: Store) -> None:
+def test_member_leaving_before_the_commit_aborts_the_transaction(store: Store) -> None:
     with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
         group.poll(timeout=0)
         tx = store.transaction()
@@ -85,7 +85,7 @@ def test_member_that_leaves_before_the_commit_takes_the_whole_transaction_with_i
     assert values(store) == [b"a", b"b"]
 
 
-def test_member_that_went_on_to_another_epoch_commits_nothing_of_the_old_one(store: Store) -> None:
+def test_member_with_a_new_epoch_cannot_commit_offsets_of_the_old_one(store: Store) -> None:
     manual: Any = {"enable_auto_commit": False, "on_revoked": lambda *_: None}
     with store.consumer_group("g", ["t"], **manual) as first:
         first.poll(timeout=0)
@@ -101,13 +101,13 @@ def test_member_that_went_on_to_another_epoch_commits_nothing_of_the_old_one(sto
     assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
 
 
-def test_consumer_that_is_no_member_is_not_looked_for(store: Store, member: Any) -> None:
+def test_membership_is_not_checked_without_a_member_id(store: Store, member: Any) -> None:
     with store.transaction() as tx:
         tx.send_offsets({ZERO: 1}, GroupMetadata(member.group_id))
     assert read_offsets(engine_of(store), "g")[ZERO] == Committed(1)
 
 
-def test_what_can_not_be_committed_is_refused_when_it_is_sent(store: Store) -> None:
+def test_invalid_offsets_are_refused_when_they_are_sent(store: Store) -> None:
     group = GroupMetadata("g")
     with store.share_group("shared", ["t"]), store.transaction() as tx:
         with pytest.raises(UnknownTopicError):
@@ -126,7 +126,7 @@ def test_what_can_not_be_committed_is_refused_when_it_is_sent(store: Store) -> N
     assert read_offsets(engine_of(store), "g") == {}
 
 
-def test_topic_that_is_deleted_before_the_commit_takes_the_transaction_with_it(store: Store) -> None:
+def test_topic_deleted_before_the_commit_aborts_the_transaction(store: Store) -> None:
     store.topic("other")
     with pytest.raises(UnknownTopicError), store.transaction() as tx:
         tx.send("t", b"x", partition=1)

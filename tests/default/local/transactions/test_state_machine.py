@@ -80,7 +80,7 @@ def test_every_row_of_the_table_is_reached() -> None:
 
 
 @pytest.mark.parametrize("kind", range(1, 5))
-def test_what_an_older_epoch_says_is_refused_in_every_state(kind: int) -> None:
+def test_older_epoch_is_fenced_in_every_state(kind: int) -> None:
     for state in TransactionalIdState:
         newer = step(in_state(state), Claim(9, TIMEOUT, 12)).after
         assert (newer.producer_id, newer.epoch) == (PID, 2 if state is TransactionalIdState.ONGOING else 1)
@@ -88,7 +88,7 @@ def test_what_an_older_epoch_says_is_refused_in_every_state(kind: int) -> None:
             step(newer, events(20)[kind])
 
 
-def test_a_claim_aborts_what_is_ongoing_and_marks_it_with_the_new_epoch() -> None:
+def test_claim_aborts_the_ongoing_transaction_with_the_new_epoch() -> None:
     done = step(in_state(TransactionalIdState.ONGOING), Claim(9, TIMEOUT, 20))
     assert done.ended == EndedTransaction(PID, 0, ADDED, OFFSETS, is_commit=False, fences=True)
     assert done.after.state is TransactionalIdState.EMPTY
@@ -135,7 +135,7 @@ def test_an_end_with_a_new_epoch_may_be_repeated(is_commit: bool) -> None:
         step(begun, event)
 
 
-def test_an_end_goes_on_under_another_producer_id_when_the_epochs_are_used_up() -> None:
+def test_end_switches_the_producer_id_when_epochs_are_exhausted() -> None:
     ongoing = step(TransactionalId("a", PID, LAST_EPOCH, timeout_ms=TIMEOUT), Add(PID, LAST_EPOCH, 1, ADDED)).after
     event = End(PID, LAST_EPOCH, 2, True, NEXT)
     done = step(ongoing, event)
@@ -144,7 +144,7 @@ def test_an_end_goes_on_under_another_producer_id_when_the_epochs_are_used_up() 
     assert step(done.after, event) == TransactionStep(done.after)
 
 
-def test_used_up_epochs_go_on_under_another_producer_id() -> None:
+def test_claim_switches_the_producer_id_when_epochs_are_exhausted() -> None:
     worn = TransactionalId("a", PID, LAST_EPOCH, timeout_ms=TIMEOUT)
     after = step(worn, Claim(9, TIMEOUT, 1)).after
     assert (after.producer_id, after.epoch) == (9, 0)
@@ -152,7 +152,7 @@ def test_used_up_epochs_go_on_under_another_producer_id() -> None:
         step(after, Whole(PID, LAST_EPOCH, 2))
 
 
-def test_who_claims_anew_must_still_have_the_claim() -> None:
+def test_renewing_a_claim_requires_the_current_epoch() -> None:
     mine = claimed()
     again = step(mine, Claim(9, TIMEOUT, 2, claimed=(PID, 0))).after
     assert again.epoch == 1

@@ -8,7 +8,7 @@ from tests.default.local.groups.test_state_machine_simulation import EVENTS, SEE
 from tests.kit import LONG_SECONDS
 
 
-def test_storms_take_every_entry_of_the_table() -> None:
+def test_random_events_reach_every_transition() -> None:
     """The table allows nothing that cannot happen."""
     seen, refused = set(), 0
     for seed in SEEDS:
@@ -20,7 +20,7 @@ def test_storms_take_every_entry_of_the_table() -> None:
     assert refused > len(SEEDS)
 
 
-def test_storms_for_long() -> None:
+def test_long_simulation() -> None:
     """KAFKALITE_LONG_SECONDS says for how long."""
     end = time.monotonic() + LONG_SECONDS
     seed = random.SystemRandom().randrange(2**40)

@@ -4,6 +4,6 @@ from tests.default.local.share_groups.test_state_machine import simulate
 from tests.kit import LONG_SECONDS
 
 
-def test_no_record_is_lost_or_in_two_hands_or_delivered_too_often_in_many_worlds(seed: int) -> None:
+def test_no_record_is_lost_or_acquired_twice_or_delivered_too_often_with_many_seeds(seed: int) -> None:
     for number in range(round(10 * LONG_SECONDS)):
         simulate(seed + number, 400, loses_locks=bool(number % 2))

@@ -1,4 +1,4 @@
-"""Pools of worker processes: what is handled, what is tried again, what is given up, and how they end."""
+"""Worker pools: processing, retries, permanent failures, and shutdown."""
 
 import functools
 import os
@@ -148,7 +148,7 @@ def test_record_that_cannot_be_decoded_goes_to_the_dead_letter_topic_raw(store: 
     assert headers(letter)["message"].startswith("cannot be decoded: ")
 
 
-def test_skip_gives_up_what_fails_and_what_cannot_be_decoded(
+def test_skip_discards_failing_and_undecodable_records(
     store: kafkalite.Store, caplog: pytest.LogCaptureFixture
 ) -> None:
     store.topic("jobs").append_many([b"a", b"b", b"bad", b"d"], keys=[b"k", b"\xff", b"k", b"k"])
@@ -167,7 +167,7 @@ def test_workers_of_a_share_group_take_records_from_the_same_partition(store: ka
     assert len({pid for _, _, pid in events()}) == 2
 
 
-def test_share_group_delivers_a_failed_record_again_and_gives_it_up_at_last(store: kafkalite.Store) -> None:
+def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
     status = pool.run_share_group(group, handlers.fail_at_bad, backoff=0.1, until="end")
@@ -179,7 +179,7 @@ def test_share_group_delivers_a_failed_record_again_and_gives_it_up_at_last(stor
     assert describe_group(engine_of(store), "g").lag == 0
 
 
-def test_share_group_gives_up_at_once_what_cannot_be_decoded(store: kafkalite.Store) -> None:
+def test_share_group_archives_an_undecodable_record_immediately(store: kafkalite.Store) -> None:
     store.topic("jobs").append_many([b"1", b"{broken", b"3"])
     group = store.share_group("g", store.topic("jobs", value=kafkalite.JSON), dead_letter="dead")
     group.run(handlers.reset_at_bad, until="end")
@@ -187,7 +187,7 @@ def test_share_group_gives_up_at_once_what_cannot_be_decoded(store: kafkalite.St
     assert [letter.value for letter in store.topic("dead").read()] == [b"{broken"]
 
 
-def test_worker_that_never_gets_so_far_as_to_join_ends_the_group(store: kafkalite.Store) -> None:
+def test_worker_that_cannot_join_stops_the_pool(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     with pytest.raises(WorkerError, match="exited with status 7 3 times before it joined"):
         pool.run(store.consumer_group("g", "jobs"), handlers.handle, begin=functools.partial(os._exit, 7))
@@ -218,7 +218,7 @@ def test_record_that_kills_three_workers_goes_to_the_dead_letter_topic(store: ka
 
 
 @pytest.mark.full
-def test_a_pool_goes_on_when_the_store_is_busy_as_a_worker_dies(
+def test_pool_continues_if_the_store_is_busy_when_a_worker_dies(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(store, [b"a", b"bad", b"c"])
@@ -253,7 +253,7 @@ def test_a_pool_refuses_a_dead_letter_topic_that_is_too_small(store: kafkalite.S
         store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0, dead_letter="small")
 
 
-def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -> None:
+def test_worker_killed_between_records_is_restarted(store: kafkalite.Store) -> None:
     topic = fill(store, [b"a"])
     group = store.consumer_group("g", "jobs")
     killed: list[int] = []
@@ -272,7 +272,7 @@ def test_worker_killed_between_records_is_started_anew(store: kafkalite.Store) -
 
 
 @pytest.mark.full
-def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store: kafkalite.Store) -> None:
+def test_killed_workers_lose_nothing_and_repeat_at_most_the_in_flight_record(store: kafkalite.Store) -> None:
     fill(store, *([b"%d-%d" % (number, at) for at in range(150)] for number in range(4)))
     killed: list[int] = []
     chance = random.Random(7)
@@ -292,7 +292,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_record_in_hand(store
 
 
 @pytest.mark.full
-def test_record_that_kills_its_workers_is_given_up_by_the_share_group(store: kafkalite.Store) -> None:
+def test_record_that_kills_its_workers_is_archived_by_the_share_group(store: kafkalite.Store) -> None:
     fill(store, [b"bad", b"b"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
     status = pool.run_share_group(group, handlers.die_of_bad, until="end")
@@ -301,7 +301,7 @@ def test_record_that_kills_its_workers_is_given_up_by_the_share_group(store: kaf
     assert (status.letters, status.restarts) == (1, 2)
 
 
-def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, tmp_path: Path) -> None:
+def test_stop_finishes_and_confirms_the_in_flight_record(store: kafkalite.Store, tmp_path: Path) -> None:
     fill(store, [b"a", b"b"])
     group = store.consumer_group("g", "jobs")
 
@@ -317,7 +317,7 @@ def test_stop_finishes_and_confirms_the_record_in_hand(store: kafkalite.Store, t
     assert (values("began"), values("handled"), committed(store)) == (["a"], ["a"], [1])
 
 
-def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
+def test_sigterm_finishes_the_in_flight_record_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
     fill(store, [b"a", b"b"])
 
     def watch(status: PoolStatus) -> None:
@@ -334,7 +334,7 @@ def test_sigterm_finishes_the_record_in_hand_of_a_share_group(store: kafkalite.S
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_first_signal_finishes_the_record_in_hand(
+def test_first_signal_finishes_the_in_flight_record(
     store: kafkalite.Store, tmp_path: Path, number: signal.Signals
 ) -> None:
     fill(store, [b"a", b"b"])
@@ -354,7 +354,7 @@ def test_first_signal_finishes_the_record_in_hand(
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)])
-def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
+def test_second_signal_exits_immediately_and_the_record_is_redelivered(
     store: kafkalite.Store, number: signal.Signals, error: type[BaseException]
 ) -> None:
     fill(store, [b"a"])
@@ -370,7 +370,7 @@ def test_second_signal_ends_at_once_and_the_record_is_handed_out_again(
     assert values("handled") == ["a"]
 
 
-def test_stop_between_two_tries_hands_the_record_out_again(store: kafkalite.Store) -> None:
+def test_stop_between_two_attempts_redelivers_the_record(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     group = store.consumer_group("g", "jobs")
     thread = threading.Thread(target=group.run, args=(handlers.fail_at_bad,), kwargs={"retries": 1000, "backoff": 0.05})
@@ -383,9 +383,7 @@ def test_stop_between_two_tries_hands_the_record_out_again(store: kafkalite.Stor
     assert values("handled") == ["bad"]
 
 
-def test_module_that_only_this_process_has_is_told_by_the_worker(
-    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_worker_reports_a_module_that_it_cannot_import(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     made = types.ModuleType("made_here")
     exec("def handler(record): ...", vars(made))
     monkeypatch.setitem(sys.modules, "made_here", made)
@@ -395,7 +393,7 @@ def test_module_that_only_this_process_has_is_told_by_the_worker(
 
 
 @pytest.mark.full
-def test_script_that_starts_its_pool_on_import_is_told_why(tmp_path: Path) -> None:
+def test_script_that_starts_its_pool_on_import_gets_a_hint(tmp_path: Path) -> None:
     script = tmp_path / "pool.py"
     script.write_text(
         "import kafkalite\n"

@@ -17,7 +17,7 @@ from tests.kit.manual_clock import until
 __all__ = ["store"]  # fixtures
 
 
-def test_a_member_takes_what_another_process_added(store: Store) -> None:
+def test_member_reads_partitions_added_by_another_process(store: Store) -> None:
     filled(store, 1)
     with following(store.consumer_group("g", ["t"])) as found:
         assert found.get(timeout=PATIENCE_S).partition == 0
@@ -26,7 +26,7 @@ def test_a_member_takes_what_another_process_added(store: Store) -> None:
         assert (record.partition, record.offset, record.value) == (3, 0, b"theirs")
 
 
-def test_a_transaction_of_one_process_knows_what_another_added(store: Store) -> None:
+def test_transaction_sees_partitions_added_by_another_process(store: Store) -> None:
     topic = store.topic("t")
     with store.transaction() as tx:
         tx.send(topic, b"a")
@@ -37,7 +37,7 @@ def test_a_transaction_of_one_process_knows_what_another_added(store: Store) -> 
     assert [record.value for record in topic.read()] == [b"a", b"b", b"c"]
 
 
-def test_a_share_group_that_waits_takes_what_is_new(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_share_group_reads_new_partitions(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 2 * PATIENCE_S)  # woken by nothing else
     store.topic("t")
     with store.share_group("g", "t") as group:
