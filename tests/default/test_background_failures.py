@@ -35,7 +35,7 @@ def failing_once(owner: object, name: str, error: Exception) -> Iterator[list[ob
 
 @pytest.mark.parametrize("error", [StoreBusyError("not now"), ValueError("not now")])
 @pytest.mark.parametrize("task", ["flush", "linger", "heartbeat", "acknowledge"])
-def test_a_task_of_the_library(
+def test_failed_library_task_is_logged_and_runs_again(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture, task: str,
     error: Exception,
 ) -> None:  # fmt: skip
@@ -59,7 +59,9 @@ def test_a_task_of_the_library(
 
 @pytest.mark.real_time
 @pytest.mark.parametrize("failing", range(3))
-def test_the_deadlines_of_a_server(open_store: Open, caplog: pytest.LogCaptureFixture, failing: int) -> None:
+def test_failed_server_deadline_task_is_logged_and_runs_again(
+    open_store: Open, caplog: pytest.LogCaptureFixture, failing: int
+) -> None:
     pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
     with serve(open_store(":memory:"), port=0) as server, pytest.MonkeyPatch.context() as patch:
         broker, groups = server._broker, server._broker.coordinator

@@ -46,7 +46,7 @@ TYPOS = {
 
 
 @pytest.mark.parametrize("scope", SCOPES)
-def test_an_unknown_setting_asks_did_you_mean_in_both_forms(store: Store, scope: str) -> None:
+def test_unknown_setting_gets_a_suggestion_in_both_forms(store: Store, scope: str) -> None:
     wrong, right = TYPOS[scope]
     for given, shown in (({wrong: 1}, wrong), ({"config": {wrong.replace("_", "."): 1}}, wrong.replace("_", "."))):
         with pytest.raises(ConfigError) as caught:
@@ -82,7 +82,7 @@ def test_a_wrong_value_is_named_with_its_setting(store: Store, scope: str, value
 
 
 @pytest.mark.parametrize("durability", ["always", "", 5, True, b"commit"])
-def test_a_durability_that_is_none_is_refused_and_nothing_is_created(tmp_path: Path, durability: Any) -> None:
+def test_invalid_durability_is_rejected_and_nothing_is_created(tmp_path: Path, durability: Any) -> None:
     with pytest.raises(ConfigError, match="durability="):
         kafkalite.connect(tmp_path / "s.klite", durability=durability)
     assert list(tmp_path.iterdir()) == []
@@ -140,7 +140,7 @@ def _directory(path: Path) -> None:
     ids=lambda make: make.__name__[1:],
 )
 @pytest.mark.parametrize("settings", [{}, {"create": False}, {"read_only": True}], ids=str)
-def test_what_is_no_store_is_named_and_left_as_it_is(
+def test_non_store_is_named_and_left_unchanged(
     tmp_path: Path, make: Callable[[Path], None], settings: dict[str, Any]
 ) -> None:
     path = tmp_path / "thing.klite"
@@ -175,7 +175,7 @@ def test_a_path_that_leads_through_a_file_is_an_error_that_names_it(tmp_path: Pa
 
 
 @pytest.mark.parametrize("wrong", [None, 5, b"path.klite", ["s.klite"], 1.5])
-def test_a_target_that_is_no_path_is_a_type_error(wrong: Any) -> None:
+def test_non_path_target_is_a_type_error(wrong: Any) -> None:
     with pytest.raises(TypeError):
         kafkalite.connect(wrong)
 
@@ -231,7 +231,7 @@ def test_a_network_file_system_is_refused_by_name(tmp_path: Path, monkeypatch: p
 # Calls
 
 
-def test_one_name_where_several_belong_is_not_taken_for_its_letters(store: Store) -> None:
+def test_string_is_not_accepted_as_a_sequence_of_names(store: Store) -> None:
     store.topic("a")
     store.topic("b")
     name: Any = "ab"
@@ -240,6 +240,6 @@ def test_one_name_where_several_belong_is_not_taken_for_its_letters(store: Store
 
 
 @pytest.mark.parametrize("wrong", [5, None, b"t", [5], [None]])
-def test_topics_that_are_none_are_refused(store: Store, wrong: Any) -> None:
+def test_invalid_topics_are_rejected(store: Store, wrong: Any) -> None:
     with pytest.raises((KafkaliteError, TypeError)):
         store.read(wrong)

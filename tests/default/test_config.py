@@ -19,13 +19,13 @@ def refusal(scope: Scope, settings: dict[str, Any], dotted: dict[str, Any] | Non
     return str(caught.value)
 
 
-def test_nothing_given_is_nothing_checked_and_all_defaults_resolved() -> None:
+def test_no_arguments_resolve_to_the_defaults() -> None:
     assert given("producer", {}) == {}
     assert resolved("producer", {}) == config.defaults("producer")
     assert resolved("producer", {})["linger_ms"] == 5.0
 
 
-def test_what_is_given_overlays_the_defaults_only() -> None:
+def test_given_settings_override_the_defaults() -> None:
     settings = resolved("topic", {"retention_ms": 1000}, {"max.message.bytes": 5})
     assert settings["retention_ms"] == 1000
     assert settings["max_message_bytes"] == 5
@@ -63,7 +63,7 @@ def test_both_forms_at_once_are_refused_even_when_they_agree(dotted: str) -> Non
         ("store", "segment_byte", "segment_bytes"),
     ],
 )
-def test_an_unknown_setting_asks_did_you_mean(scope: Scope, wrong: str, right: str) -> None:
+def test_unknown_setting_gets_a_suggestion(scope: Scope, wrong: str, right: str) -> None:
     message = refusal(scope, {wrong: 1})
     assert f"unknown {scope} setting {wrong!r}" in message
     assert f"did you mean {right!r}?" in message
@@ -73,7 +73,7 @@ def test_an_unknown_dotted_setting_is_shown_as_it_was_given() -> None:
     assert "'linger.mss'" in refusal("producer", {}, {"linger.mss": 1})
 
 
-def test_a_setting_like_no_other_gets_the_list() -> None:
+def test_unknown_setting_without_a_close_match_lists_all() -> None:
     message = refusal("store", {"zzz": 1})
     assert all(name in message for name in SETTINGS["store"])
 
@@ -107,7 +107,7 @@ def test_a_setting_of_another_scope_is_unknown() -> None:
         ("store", "durability", b"commit"),
     ],
 )
-def test_a_wrong_type_is_named_with_value_and_what_is_right(scope: Scope, name: str, value: Any) -> None:
+def test_wrong_type_error_names_the_value_and_the_expected_type(scope: Scope, name: str, value: Any) -> None:
     message = refusal(scope, {name: value})
     assert message.startswith(f"{name}={value!r} has the wrong type")
     assert f"pass {SETTINGS[scope][name].type_name}, not " in message
@@ -138,7 +138,7 @@ def test_a_number_out_of_range_is_named_with_the_range(scope: Scope, name: str, 
 
 
 @for_each(row for row in ROWS if row.type in (int, float))
-def test_the_ends_of_every_range_are_valid_and_what_is_beyond_is_not(row: config.Setting) -> None:
+def test_range_bounds_are_inclusive(row: config.Setting) -> None:
     least, greatest = row.valid
     assert (row.check(least), row.check(greatest)) == (least, greatest)
     for beyond in (least - 1, greatest + 1):
@@ -158,14 +158,14 @@ def test_the_ends_of_every_range_are_valid_and_what_is_beyond_is_not(row: config
         ("store", "durability", ""),
     ],
 )
-def test_a_value_that_is_no_choice_is_named_with_the_choices(scope: Scope, name: str, value: Any) -> None:
+def test_invalid_choice_error_lists_the_choices(scope: Scope, name: str, value: Any) -> None:
     message = refusal(scope, {name: value})
     assert message.startswith(f"{name}={value!r} is not valid")
     assert all(repr(choice) in message for choice in SETTINGS[scope][name].valid)
 
 
 @pytest.mark.parametrize(("text", "value"), [("true", True), ("True", True), ("FALSE", False), ("false", False)])
-def test_a_bool_may_be_written_as_kafkas_files_write_it(text: str, value: bool) -> None:
+def test_bool_accepts_kafka_property_strings(text: str, value: bool) -> None:
     assert given("producer", {}, {"enable.idempotence": text}) == {"enable_idempotence": value}
 
 
@@ -178,7 +178,7 @@ def test_a_bool_may_be_written_as_kafkas_files_write_it(text: str, value: bool) 
         ("linger_ms", 3, 3.0),
     ],
 )
-def test_a_number_may_be_written_as_text_and_comes_in_its_type(name: str, text: Any, value: float) -> None:
+def test_numeric_string_is_converted(name: str, text: Any, value: float) -> None:
     checked = given("producer", {name: text})[name]
     assert checked == value
     assert type(checked) is type(value)
@@ -190,7 +190,7 @@ def test_acks_takes_kafkas_forms(acks: Any) -> None:
 
 
 @for_each(ROWS)
-def test_every_row_is_complete_and_its_default_valid(row: config.Setting) -> None:
+def test_every_setting_is_complete_and_has_a_valid_default(row: config.Setting) -> None:
     assert row.check(row.default) == row.default
     assert type(row.check(row.default)) is type(row.default)
     assert row.meaning.endswith(".")
@@ -224,7 +224,7 @@ def test_the_tables_cannot_be_changed() -> None:
         ("producer", ProducerSettings, set()),
     ],
 )
-def test_the_typed_settings_are_the_tables_rows(scope: Scope, typed: type, apart: set[str]) -> None:
+def test_typed_settings_match_the_settings_table(scope: Scope, typed: type, apart: set[str]) -> None:
     hints = get_type_hints(typed)
     assert set(hints) | apart == {name for name, row in SETTINGS[scope].items() if row.has_effect}
     for name, hint in hints.items():

@@ -1,4 +1,4 @@
-"""The error table: complete, documented, and true to Python's and Kafka's own errors."""
+"""The error classes: complete, documented, and consistent with Python's and Kafka's errors."""
 
 import inspect
 import pickle
@@ -127,7 +127,7 @@ def test_category_has_no_kafka_code(category: type[KafkaliteError]) -> None:
     assert category.code is None
 
 
-def test_the_table_has_every_error_of_the_module_and_nothing_else() -> None:
+def test_errors_lists_every_error_class() -> None:
     defined = {
         row
         for _, row in inspect.getmembers(errors, inspect.isclass)
@@ -139,13 +139,13 @@ def test_the_table_has_every_error_of_the_module_and_nothing_else() -> None:
     assert set(errors.__all__) == {"ERRORS", *(row.__name__ for row in ERRORS)}
 
 
-def test_the_table_stands_in_the_order_of_the_source() -> None:
+def test_errors_is_in_source_order() -> None:
     lines = [inspect.getsourcelines(row)[1] for row in ERRORS]
     assert lines == sorted(lines)
 
 
 @every
-def test_a_row_says_what_it_means_and_how_to_mend_it(error: type[KafkaliteError]) -> None:
+def test_error_has_description_and_fix(error: type[KafkaliteError]) -> None:
     assert issubclass(error, KafkaliteError)
     assert error.__doc__
     assert error.__doc__ != error.__base__.__doc__
@@ -157,12 +157,12 @@ def test_a_row_says_what_it_means_and_how_to_mend_it(error: type[KafkaliteError]
 
 
 @every
-def test_whether_trying_again_can_help_is_said(error: type[KafkaliteError]) -> None:
+def test_error_declares_whether_it_is_retriable(error: type[KafkaliteError]) -> None:
     assert error.retriable is (error.__name__ in RETRIABLE)
 
 
 @every
-def test_a_code_is_one_of_kafkas(error: type[KafkaliteError]) -> None:
+def test_error_codes_exist_in_kafka(error: type[KafkaliteError]) -> None:
     assert error.code is None or error.code in KAFKA_CODES
 
 
@@ -176,7 +176,7 @@ def test_the_codes_that_clients_act_on() -> None:
 
 
 @every
-def test_an_error_is_also_the_python_error_that_a_caller_would_catch(error: type[KafkaliteError]) -> None:
+def test_error_also_derives_from_the_matching_builtin_exception(error: type[KafkaliteError]) -> None:
     expected: type[BaseException] = PYTHONS_BASES.get(error.__name__, KafkaliteError)
     assert issubclass(error, expected)
     if error.__name__ not in PYTHONS_BASES:
@@ -184,20 +184,20 @@ def test_an_error_is_also_the_python_error_that_a_caller_would_catch(error: type
 
 
 @every
-def test_the_message_is_what_was_said(error: type[KafkaliteError]) -> None:
+def test_message_is_preserved(error: type[KafkaliteError]) -> None:
     raised = error("what, which value, how to fix")
     assert str(raised) == "what, which value, how to fix"
 
 
 @every
-def test_an_error_crosses_to_another_process(error: type[KafkaliteError]) -> None:
+def test_error_can_be_pickled(error: type[KafkaliteError]) -> None:
     raised = error("what, which value, how to fix")
     back = pickle.loads(pickle.dumps(raised))
     assert type(back) is error
     assert str(back) == str(raised)
 
 
-def test_what_an_error_carries_crosses_with_it() -> None:
+def test_error_attributes_survive_pickling() -> None:
     conflict = pickle.loads(pickle.dumps(errors.OffsetConflictError("conflict", expected=3, actual=5)))
     assert (conflict.expected, conflict.actual) == (3, 5)
     undecodable = pickle.loads(pickle.dumps(errors.DeserializationError("undecodable", ("raw", 1))))
@@ -208,6 +208,6 @@ def test_what_an_error_carries_crosses_with_it() -> None:
     assert isinstance(delivery.failures[0][1], errors.RecordTooLargeError)
 
 
-def test_catching_the_base_catches_nothing_of_pythons() -> None:
+def test_base_class_catches_no_builtin_exception() -> None:
     assert KafkaliteError.__bases__ == (Exception,)
     assert not any(issubclass(base, KafkaliteError) for base in PYTHONS_BASES.values())

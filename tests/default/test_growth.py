@@ -1,4 +1,4 @@
-"""Topics that grow: what handles, producers and followers make of partitions that are added, here or elsewhere.
+"""Adding partitions, in this process or another: the effect on handles, producers and followers.
 
 Groups are in `test_group_growth`. In each layout.
 """
@@ -44,7 +44,7 @@ def values(records: Iterator[Record[Any, Any]]) -> list[Any]:
 # Handles
 
 
-def test_a_topic_grows_and_what_is_there_stays(store: Store) -> None:
+def test_adding_partitions_keeps_existing_records(store: Store) -> None:
     topic, handle = store.topic("t", partitions=2), store.topic("t", value=str)
     store.topic("between")
     topic.append_many([b"%d" % number for number in range(20)], keys=[b"%d" % number for number in range(20)])
@@ -59,7 +59,7 @@ def test_a_topic_grows_and_what_is_there_stays(store: Store) -> None:
     assert len(list(store.read(["t", "between"]))) == 23
 
 
-def test_a_key_goes_where_the_new_number_of_partitions_says(store: Store) -> None:
+def test_keys_use_the_new_partition_count(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     keys = [b"%d" % number for number in range(40)]
     topic.append(b"", key=keys[0])
@@ -88,12 +88,12 @@ def test_settings_and_partitions_are_altered_together_or_not_at_all(store: Store
 
 
 @pytest.mark.parametrize("count", [0, -1, 1_000_001, True, "3", 2.0])
-def test_what_is_no_number_of_partitions_is_refused(store: Store, count: Any) -> None:
+def test_invalid_partition_count_is_rejected(store: Store, count: Any) -> None:
     with pytest.raises(InvalidPartitionsError, match=r"partitions=.* is not valid: use 1 to 1000000"):
         store.topic("t").alter(partitions=count)
 
 
-def test_a_grown_topic_is_what_code_that_names_its_first_number_is_told(store: Store) -> None:
+def test_original_partition_count_conflicts_with_a_grown_topic(store: Store) -> None:
     store.topic("t", partitions=2).alter(partitions=3)
     with pytest.raises(TopicSettingsError, match=r"has 3 partitions, not 2: omit partitions=$"):
         store.topic("t", partitions=2)
@@ -105,14 +105,14 @@ def test_a_grown_topic_is_what_code_that_names_its_first_number_is_told(store: S
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_the_first_number_that_is_named_holds(store: Store, count: int) -> None:
+def test_first_explicit_partition_count_wins(store: Store, count: int) -> None:
     store.topic("t")
     store.topic("t", partitions=count)
     with pytest.raises(TopicSettingsError, match=rf"has {count} partitions, not 4: .* topic.alter\(partitions=4\)"):
         store.topic("t", partitions=4)
 
 
-def test_altering_a_setting_chooses_no_number_and_adding_partitions_does(store: Store) -> None:
+def test_adding_partitions_fixes_the_count_but_altering_a_setting_does_not(store: Store) -> None:
     store.topic("t").alter(retention_ms=AN_HOUR)
     assert store.topic("t", partitions=2, retention_ms=AN_HOUR).partition_count == 2
     store.topic("u").alter(partitions=2)
@@ -128,14 +128,14 @@ def test_a_topic_that_has_records_keeps_its_one_partition(store: Store) -> None:
     assert store.topic("t", partitions=1).partition_count == 1
 
 
-def test_a_call_that_fails_chooses_no_number(store: Store) -> None:
+def test_failed_call_does_not_fix_the_partition_count(store: Store) -> None:
     store.topic("t")
     with pytest.raises(TopicSettingsError, match="retention_ms"):
         store.topic("t", partitions=3, retention_ms=5)
     assert store.topic("t", partitions=4).partition_count == 4
 
 
-def test_threads_that_name_different_numbers_agree_on_one(store: Store) -> None:
+def test_threads_with_different_partition_counts_agree_on_one(store: Store) -> None:
     store.topic("t")
 
     def ask(count: int) -> int | None:
@@ -149,7 +149,7 @@ def test_threads_that_name_different_numbers_agree_on_one(store: Store) -> None:
     assert [count for count in found if count] == [store.topic("t").partition_count]
 
 
-def test_a_rebuilt_index_and_a_backup_know_that_no_number_was_chosen(tmp_path: Path, open_store: OpenStore) -> None:
+def test_unchosen_partition_count_survives_rebuild_and_backup(tmp_path: Path, open_store: OpenStore) -> None:
     with kafkalite.connect(tmp_path / "s") as store:
         store.topic("open")
         store.topic("chosen", partitions=1)

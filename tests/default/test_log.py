@@ -6,7 +6,7 @@ import threading
 from kafkalite.log import log
 
 
-def test_a_lock_that_logging_lost_stops_nobody() -> None:
+def test_leaked_logging_lock_blocks_nobody() -> None:
     """As an exception of a signal handler leaves it, if it comes right after the lock was taken."""
     assert log().name == "kafkalite"
     with logging._lock:  # type: ignore[attr-defined]

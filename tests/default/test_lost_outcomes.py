@@ -67,7 +67,7 @@ def readable(path: Path) -> list[list[bytes | None]]:
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_transaction_ends_as_its_other_marker_says(path: Path, version: int, is_commit: bool) -> None:
+def test_outcome_is_taken_from_another_marker(path: Path, version: int, is_commit: bool) -> None:
     frames = transact(path, version, is_commit)
     damage(path, *markers(frames[FIRST]), frames["ids"][-1])
     report = reported(path)
@@ -75,7 +75,7 @@ def test_a_transaction_ends_as_its_other_marker_says(path: Path, version: int, i
     assert "without the marker of their transaction: topic 'first', partition 0: offsets 0 to 0" in str(report)
 
 
-def test_a_transaction_ends_as_the_state_of_its_id_says(path: Path, version: int) -> None:
+def test_outcome_is_taken_from_the_transaction_state(path: Path, version: int) -> None:
     frames = transact(path, version, True)
     damage(path, *markers(frames[FIRST]), *markers(frames[SECOND]))
     reported(path)
@@ -83,7 +83,7 @@ def test_a_transaction_ends_as_the_state_of_its_id_says(path: Path, version: int
 
 
 @pytest.mark.parametrize("is_commit", [True, False])
-def test_a_transaction_that_the_cleaner_has_moved_ends_as_its_other_marker_says(
+def test_outcome_of_a_relocated_transaction_is_taken_from_another_marker(
     path: Path, version: int, is_commit: bool
 ) -> None:
     frames = transact(path, version, is_commit, is_cleaned=True)

@@ -18,7 +18,7 @@ JUNK = [b"", b"\xff", b"[]", b"{}", b"1e999", b"[" * 100_000, b'{"runs": [], "la
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_queries(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
+def test_malformed_query_entry(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
     store = open_store(":memory:")
     store.topic("orders").append(b'{"a": 1}')
     for name in ("bad", "good"):
@@ -39,7 +39,7 @@ def test_queries(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> Non
     store.sql("DROP QUERY bad")
 
 
-def test_schemas(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
+def test_malformed_schema_entry(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
     def entry(number: int, **fields: object) -> tuple[bytes, bytes]:
         key = {"keytype": "SCHEMA", "subject": f"s{number}", "version": 1}
         return json.dumps(key).encode(), json.dumps(key | {"id": number, "schema": '"long"'} | fields).encode()
@@ -59,7 +59,7 @@ def test_schemas(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> Non
     assert "in topic '_schemas' is malformed" in caplog.text
 
 
-def test_progress_of_a_mirror(open_store: OpenStore, tmp_path: Path) -> None:
+def test_malformed_mirror_progress_entry(open_store: OpenStore, tmp_path: Path) -> None:
     source, target = open_store(tmp_path / "a.klite"), open_store(tmp_path / "b.klite")
     for name in ("bad", "good"):
         source.topic(name).append(b"x")

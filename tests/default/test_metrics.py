@@ -34,7 +34,7 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     return found
 
 
-def test_a_scrape_says_what_is_in_the_store(registry: CollectorRegistry) -> None:
+def test_scrape_reports_the_stores_contents(registry: CollectorRegistry) -> None:
     def value(name: str, **labels: str) -> float | None:
         return registry.get_sample_value(name, labels)
 

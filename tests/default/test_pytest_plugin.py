@@ -22,7 +22,7 @@ def test_pytest_finds_it_by_its_entry_point() -> None:
     assert set(found) == {"kafkalite.pytest_plugin"}
 
 
-def test_a_store_works_and_is_sound(kafkalite_store: kafkalite.Store) -> None:
+def test_store_fixture_works_and_passes_check(kafkalite_store: kafkalite.Store) -> None:
     orders = kafkalite_store.topic("orders", partitions=2, key=str, value=int)
     orders.append(1, key="alice")
     with kafkalite_store.producer() as producer:
@@ -107,7 +107,7 @@ def test_a_test_that_names_no_fixture_opens_nothing(pytester: pytest.Pytester, m
     assert outcomes(pytester, "def test_store(kafkalite_store):\n    pass\n")[0] == {"errors": 1}
 
 
-def test_the_fixture_is_listed_with_its_meaning(pytester: pytest.Pytester) -> None:
+def test_fixture_is_listed_with_its_description(pytester: pytest.Pytester) -> None:
     said = str(pytester.runpytest_inprocess("--fixtures", "-p", "no:cacheprovider").stdout)
     assert "kafkalite_store" in said
     assert "Provide a new, empty store for one test" in said

@@ -1,4 +1,4 @@
-"""Damage to files, on purpose: what a disk, a copy or a stray program does to bytes that were right.
+"""Deliberate file corruption, as a disk, a copy or a stray program might cause it.
 
     flip(file, at, bit)                          one bit of a byte turns
     cut(file, size)                              the file ends after `size` bytes

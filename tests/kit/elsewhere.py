@@ -1,4 +1,4 @@
-"""What another process does to a store while a test looks on: here nobody was told."""
+"""What another process does to a store during a test, without notifying this one."""
 
 from pathlib import Path
 from typing import Final

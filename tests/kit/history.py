@@ -1,4 +1,4 @@
-"""Histories: what several processes asked of a store and what they were told, noted outside the store.
+"""Histories: the requests of several processes and their results, recorded outside the store.
 
 Each process notes what it does in a file of its own, a line before it asks and a line once it is answered, each with
 the time of the clock that all processes of the machine share:

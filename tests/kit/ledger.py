@@ -1,4 +1,4 @@
-"""The ledger: how many faults the tests injected, and what came of them.
+"""The ledger: how many faults the tests injected, and their outcomes.
 
     LEDGER.fault("append", 3, "EIO")    one fault; the same (operation, step, kind) of a class counts once
     LEDGER.acknowledged(n)              records that a store acknowledged and that were looked for afterwards
@@ -7,9 +7,9 @@
     LEDGER.wrong(n)                     answers other than the right one: values, offsets, a check that complains
     LEDGER.dead(n)                      processes that a fault killed and that should have gone on
 
-The class of a fault is the test module's `FAULT_CLASS` ("F1", "F3", …), or the module's name without `test_`. Only the
-process that runs the tests counts: what a child injects, its parent enters. `with LEDGER.apart() as mine:` keeps what
-is counted in the block out of the run's totals, for canaries, whose breakages are meant to lose and to tear.
+The class of a fault is the test module's `FAULT_CLASS` (such as "power cuts"), or the module's name without `test_`.
+Only the process that runs the tests counts: what a child injects, its parent enters. `with LEDGER.apart() as mine:`
+keeps what is counted in the block out of the run's totals, for canaries, whose breakages are meant to lose and to tear.
 
 `Reporter` is the plugin: it adds up what the workers of pytest-xdist counted, prints the line `faults injected: …`, and
 fails the run for a bad result, or, with CI=true, for too few faults in a whole run of `tests/system/faults`.

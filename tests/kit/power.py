@@ -7,7 +7,7 @@
         disk.apply(change)
         image = disk.cut(Fate("torn", sectors=0.5, seed=7))
         with Machine(place, image) as rebooted:         # its files as the power cut left them, another boot id
-            prove(kafkalite.connect(place / "store.klite"))
+            verify(kafkalite.connect(place / "store.klite"))
 
 `Machine` stands in for the functions of `system.disk`. Files keep their identity (device and inode) when an image
 is brought back, and an index always has the same one, as where the file system gives a freed inode out again: so

@@ -22,7 +22,7 @@ OpenStore = Callable[..., Store]
 
 
 # Once broken: the page of `run/` stays open, and mapped for writing, while anything refers to the closed store.
-def test_a_closed_store_holds_nothing_of_the_disk(tmp_path: Path) -> None:
+def test_closed_store_holds_no_files(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s") as store:
         store.topic("t").append(b"v")
         assert store.check().ok
@@ -89,7 +89,7 @@ def test_a_store_that_may_not_even_be_read_is_refused(open_to_all: Path, name: s
 
 @pytest.mark.needs("root", "nobody")
 @pytest.mark.parametrize("name", ["new.klite", "new", "deep/new.klite"])
-def test_a_place_that_may_not_be_written_gets_no_store(open_to_all: Path, name: str) -> None:
+def test_store_is_not_created_in_an_unwritable_directory(open_to_all: Path, name: str) -> None:
     (refused,) = as_nobody(open_to_all / name)
     assert refused.startswith("error StorePermissionError"), refused
     assert "Permission denied" in refused
@@ -185,7 +185,7 @@ def test_a_store_on_a_read_only_medium_is_read_and_not_written(tmp_path: Path) -
 
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("name", ["s.klite", "s"])
-def test_a_full_disk_refuses_loses_nothing_and_goes_on_when_there_is_space(tmp_path: Path, name: str) -> None:
+def test_full_disk_refuses_appends_loses_nothing_and_recovers(tmp_path: Path, name: str) -> None:
     said = run_on_tmpfs(FULL, tmp_path, "6m", name)
     assert [line.split()[0] for line in said] == ["full", "read", "send", "again"]
     for line in said:

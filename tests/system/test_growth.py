@@ -49,7 +49,7 @@ def test_another_process_added_partitions_and_keys_follow_from_the_next_commit_o
     assert [topic.append(b"", key=key).partition for key in keys] == [KeyPartitions(30)[key] for key in keys]
 
 
-def test_it_does_not_matter_whether_the_process_that_names_the_number_starts_first(store: Store) -> None:
+def test_partition_count_does_not_depend_on_process_start_order(store: Store) -> None:
     consumer = store.topic("t", value=str)
     follower = store.read([consumer], until=None)
     elsewhere.ask(store, "t", 4, "hello")
@@ -58,7 +58,7 @@ def test_it_does_not_matter_whether_the_process_that_names_the_number_starts_fir
     assert store.topic("t", partitions=4).end_offsets() == {0: 0, 1: 0, 2: 0, 3: 1}
 
 
-def test_another_process_adds_partitions_and_the_next_batch_knows(store: Store) -> None:
+def test_next_batch_uses_partitions_added_by_another_process(store: Store) -> None:
     topic = store.topic("t", partitions=2)
     keys = [b"%d" % number for number in range(40)]
     with store.producer(linger_ms=AN_HOUR) as producer:

@@ -61,7 +61,7 @@ def holding(store: Store, step: str = "index commit") -> Child:
     return child
 
 
-def test_a_stopped_writer_is_named_and_all_goes_on_when_he_does(store: Store) -> None:
+def test_stopped_writer_is_named_and_others_continue_when_it_resumes(store: Store) -> None:
     topic = store.topic("t")
     with holding(store) as writer:
         assert [record.value for record in topic.read()] == [b"before"]  # readers go on
@@ -137,7 +137,7 @@ def _sleeps(pid: int) -> bool:
         "next(store.read([topic], start='latest', until=None))",
     ],
 )
-def test_ctrl_c_ends_a_follower(store: Store, code: str) -> None:
+def test_ctrl_c_interrupts_a_follower(store: Store, code: str) -> None:
     store.topic("t").append(b"v")
     interrupted(store, code)
     assert store.topic("t").append(b"after").offset == 1
@@ -159,7 +159,7 @@ BLOCKED = {
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("call", BLOCKED)
-def test_ctrl_c_ends_a_call_that_waits_for_the_lock_of_a_stopped_writer(
+def test_ctrl_c_interrupts_a_wait_for_the_lock_of_a_stopped_writer(
     open_store: OpenStore, tmp_path: Path, call: str
 ) -> None:
     store = open_store(tmp_path / "s.klite")
@@ -195,7 +195,7 @@ input()
 # Once broken: interrupted in its producer's flush, it waits a minute for the same leader once more.
 @pytest.mark.matrix
 @pytest.mark.parametrize("call", ["append", "result", "close", "store close"])
-def test_ctrl_c_ends_a_call_that_waits_for_the_flush_of_a_stopped_leader(
+def test_ctrl_c_interrupts_a_wait_for_the_flush_of_a_stopped_leader(
     open_store: OpenStore, tmp_path: Path, call: str
 ) -> None:
     store = open_store(tmp_path / "s.klite")
@@ -211,7 +211,7 @@ def test_ctrl_c_ends_a_call_that_waits_for_the_flush_of_a_stopped_leader(
         assert store.check().ok
 
 
-def test_ctrl_c_ends_a_send_that_waits_for_memory(open_store: OpenStore, tmp_path: Path) -> None:
+def test_ctrl_c_interrupts_a_send_that_waits_for_memory(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")
     store.topic("t")
     code = """
@@ -226,7 +226,7 @@ while True:
         assert store.check().ok
 
 
-def test_ctrl_c_ends_an_open_that_waits_for_another_to_finish_opening(open_store: OpenStore, tmp_path: Path) -> None:
+def test_ctrl_c_interrupts_an_open_that_waits_for_another_open(open_store: OpenStore, tmp_path: Path) -> None:
     opener = """
 import os, signal, sys
 import kafkalite

@@ -1,4 +1,4 @@
-"""Columns: what a record may be, from `append`, `append_many`, `send` and `send_many` alike. In each layout."""
+"""Record validation in `append`, `append_many`, `send` and `send_many`, in each layout."""
 
 import random
 from array import array
@@ -64,7 +64,7 @@ def only(records: Iterable[Record[Any, Any]]) -> Record[Any, Any]:
 
 @each_way
 @pytest.mark.parametrize("size", [0, 1, 4095, 65536, MIB])
-def test_every_size_up_to_max_message_bytes_comes_back(store: Store, put: Way, size: int) -> None:
+def test_records_up_to_max_message_bytes_round_trip(store: Store, put: Way, size: int) -> None:
     topic = store.topic("t")
     value = random.Random(size).randbytes(size)
     put(store, topic, value)
@@ -93,7 +93,7 @@ def test_one_byte_more_than_max_message_bytes_is_refused(store: Store, put: Way,
 
 
 @each_way
-def test_key_value_and_headers_together_may_be_max_message_bytes(store: Store, put: Way) -> None:
+def test_max_message_bytes_counts_key_value_and_headers(store: Store, put: Way) -> None:
     topic = store.topic("t", max_message_bytes=100)
     put(store, topic, b"v" * 60, key=b"k" * 30, headers=[("name", b"123456")])
     assert only(topic.read()).headers == (("name", b"123456"),)
@@ -110,7 +110,7 @@ def test_a_topic_of_max_message_bytes_0_takes_empty_records_only(store: Store, p
 
 
 @each_way
-def test_a_record_of_many_mebibytes_gets_through_where_the_topic_allows_it(store: Store, put: Way) -> None:
+def test_large_record_is_accepted_if_the_topic_allows_it(store: Store, put: Way) -> None:
     topic = store.topic("t", max_message_bytes=8 * MIB)
     value = random.Random(1).randbytes(8 * MIB)
     put(store, topic, value)
@@ -128,16 +128,14 @@ def test_a_record_of_many_mebibytes_gets_through_where_the_topic_allows_it(store
         ([memoryview(b"ab")[::-1]], [b"ba"]),
     ],
 )
-def test_a_column_that_begins_with_bytes_may_go_on_with_what_is_like_them(
-    store: Store, others: list[Any], stored: list[Any]
-) -> None:
+def test_bytes_column_accepts_other_buffer_types(store: Store, others: list[Any], stored: list[Any]) -> None:
     topic = store.topic("t")
     assert topic.append_many([b"first", *others]) == {0: range(1 + len(others))}
     assert [record.value for record in topic.read()] == [b"first", *stored]
 
 
 @pytest.mark.parametrize("value", ["text", 5, 1.5, [b"x"], array("B", b"x"), {"a": 1}, True])
-def test_a_column_that_begins_with_bytes_takes_nothing_else(store: Store, value: Any) -> None:
+def test_bytes_column_rejects_other_types(store: Store, value: Any) -> None:
     topic = store.topic("t")
     with pytest.raises(SerializationError, match="bytes"):
         topic.append_many([b"first", value])
@@ -178,7 +176,7 @@ def test_a_batch_of_a_hundred_thousand_empty_records_sent_one_by_one(store: Stor
 
 
 @each_way
-def test_null_and_empty_are_two_things(store: Store, put: Way) -> None:
+def test_null_and_empty_values_differ(store: Store, put: Way) -> None:
     topic = store.topic("t")
     for key, value in [(None, None), (b"", b""), (b"", None), (None, b"")]:
         put(store, topic, value, key=key)
@@ -206,7 +204,7 @@ def test_only_the_default_and_optional_carry_a_null_value(store: Store, put: Way
 
 @each_way
 @pytest.mark.parametrize("value", ["text", 5, 1.5, ["x"], {"a": 1}, object()])
-def test_a_value_of_another_type_is_named_with_what_to_give(store: Store, put: Way, value: Any) -> None:
+def test_wrong_value_type_error_has_a_hint(store: Store, put: Way, value: Any) -> None:
     topic = store.topic("t")
     for others in ({"value": value}, {"value": b"v", "key": value}):
         with pytest.raises(SerializationError, match="bytes") as caught:
@@ -217,7 +215,7 @@ def test_a_value_of_another_type_is_named_with_what_to_give(store: Store, put: W
 
 
 @each_way
-def test_what_is_like_bytes_becomes_bytes(store: Store, put: Way) -> None:
+def test_buffers_are_converted_to_bytes(store: Store, put: Way) -> None:
     topic = store.topic("t")
     changing = bytearray(b"v")
     put(store, topic, changing, key=memoryview(b"key")[1:])
@@ -231,7 +229,7 @@ def test_what_is_like_bytes_becomes_bytes(store: Store, put: Way) -> None:
 
 @each_way
 @pytest.mark.parametrize("timestamp_ms", [0, 1, 1_700_000_000_123, 2**62, 2**63 - 1])
-def test_timestamps_within_their_bounds_come_back(store: Store, put: Way, timestamp_ms: int) -> None:
+def test_valid_timestamps_round_trip(store: Store, put: Way, timestamp_ms: int) -> None:
     topic = store.topic("t")
     put(store, topic, b"v", timestamp_ms=timestamp_ms)
     assert only(topic.read()).timestamp_ms == timestamp_ms
@@ -249,7 +247,7 @@ def test_timestamps_outside_of_their_bounds_are_refused(store: Store, put: Way, 
     assert topic.end_offsets() == {0: 0}
 
 
-def test_timestamps_of_one_batch_may_lie_as_far_apart_as_they_can(store: Store) -> None:
+def test_batch_supports_the_widest_timestamp_range(store: Store) -> None:
     topic = store.topic("t")
     stamps = [5, 2**63 - 1, 0, 2**63 - 1, 7]
     topic.append_many([b"v"] * 5, timestamps_ms=stamps)
@@ -261,7 +259,7 @@ def test_timestamps_of_one_batch_may_lie_as_far_apart_as_they_can(store: Store) 
 
 
 @each_way
-def test_without_one_the_timestamp_is_now(store: Store, put: Way) -> None:
+def test_timestamp_defaults_to_now(store: Store, put: Way) -> None:
     topic = store.topic("t")
     before = clock.now_ms()
     put(store, topic, b"v")
@@ -272,7 +270,7 @@ def test_without_one_the_timestamp_is_now(store: Store, put: Way) -> None:
 
 
 @each_way
-def test_log_append_time_takes_the_place_of_the_senders(store: Store, put: Way) -> None:
+def test_log_append_time_replaces_the_producers_timestamp(store: Store, put: Way) -> None:
     topic = store.topic("t", message_timestamp_type="LogAppendTime")
     before = clock.now_ms()
     put(store, topic, b"v", timestamp_ms=5)
@@ -285,7 +283,7 @@ def test_log_append_time_takes_the_place_of_the_senders(store: Store, put: Way) 
     assert (batch.timestamp_type, list(batch.timestamps_ms)) == ("create", [5])
 
 
-def test_log_append_time_is_what_an_answer_says_too(store: Store) -> None:
+def test_record_metadata_has_the_log_append_time(store: Store) -> None:
     topic = store.topic("t", message_timestamp_type="LogAppendTime")
     with store.producer() as producer:
         answers = [topic.append(b"v", timestamp_ms=5), producer.send(topic, b"v", timestamp_ms=5).result()]
@@ -312,7 +310,7 @@ def test_log_append_time_is_what_an_answer_says_too(store: Store) -> None:
     ],
     ids=range(9),
 )
-def test_headers_come_back_in_order(store: Store, put: Way, headers: Any, stored: Any) -> None:
+def test_headers_keep_their_order(store: Store, put: Way, headers: Any, stored: Any) -> None:
     topic = store.topic("t")
     put(store, topic, b"v", headers=headers)
     assert only(topic.read()).headers == stored
@@ -340,7 +338,7 @@ def test_only_the_records_that_have_headers_have_them(store: Store) -> None:
      [("a", bytearray(b"1"))], [None], {"a": [b"1"]}],
     ids=repr,
 )  # fmt: skip
-def test_what_is_no_header_is_refused(store: Store, put: Way, headers: Any) -> None:
+def test_invalid_headers_are_rejected(store: Store, put: Way, headers: Any) -> None:
     topic = store.topic("t")
     with pytest.raises(SerializationError, match="str, bytes"):
         put(store, topic, b"v", headers=headers)
@@ -364,9 +362,7 @@ def test_compression_changes_the_size_and_nothing_else(store: Store, put: Way, c
 
 
 @pytest.mark.parametrize(("topics", "is_small"), [("producer", True), ("zstd", True), ("none", False)])
-def test_a_producers_compression_holds_where_the_topic_leaves_it_to_him(
-    store: Store, topics: Any, is_small: bool
-) -> None:
+def test_producer_compression_applies_unless_the_topic_sets_one(store: Store, topics: Any, is_small: bool) -> None:
     topic = store.topic("t", compression_type=topics)
     value = b"so much of the same " * 500
     with store.producer(compression_type="zstd") as producer:
@@ -382,7 +378,7 @@ def test_a_producers_compression_holds_where_the_topic_leaves_it_to_him(
 
 @pytest.mark.parametrize("count", [1, 2, 3, 10, 100])
 @pytest.mark.parametrize("batch_bytes", [0, 1, 7, 64, 10**6])
-def test_split_columns_are_the_whole_in_order(count: int, batch_bytes: int) -> None:
+def test_split_columns_keep_all_records_in_order(count: int, batch_bytes: int) -> None:
     values = [b"x" * (number % 5) for number in range(count)]
     columns = RawColumns(values, [None, b"k"] * count, [(("h", None),)] * count, list(range(count)))
     columns.keys = (columns.keys or [])[:count]

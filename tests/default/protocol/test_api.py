@@ -57,11 +57,11 @@ def test_the_header_of_an_api_that_is_not_known_is_read() -> None:
 
 
 @pytest.mark.parametrize("frame", [b"", b"\0", struct.pack(">hhih", 3, 3, 5, 10), struct.pack(">hhih", 3, 9, 5, -1)])
-def test_bytes_that_are_no_header_are_refused(frame: bytes) -> None:
+def test_malformed_header_is_rejected(frame: bytes) -> None:
     with pytest.raises(InvalidRequestError, match="header"):
         decode_header(frame)
 
 
-def test_bytes_that_are_no_request_are_refused_with_their_api_and_version() -> None:
+def test_malformed_request_error_names_api_and_version() -> None:
     with pytest.raises(InvalidRequestError, match="MetadataRequest 12"):
         metadata.METADATA.decode_request(b"\xff\xff\xff\xff\x0f", 0, 12)

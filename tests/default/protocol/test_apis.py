@@ -105,14 +105,14 @@ def test_kafka_python_has_the_same_bytes(api: Api, kind: type[Struct], which: st
 
 @every_message
 @which_versions
-def test_what_was_written_is_read(api: Api, kind: type[Struct], which: str) -> None:
+def test_round_trip(api: Api, kind: type[Struct], which: str) -> None:
     for version in versions_of(api, which):
         for message in generated(kind, version):
             raw = joined(message, version, api)
             assert decode(kind, raw, 0, version, is_flexible=version >= api.flexible) == (message, len(raw))
 
 
-def test_kafka_python_knows_nearly_all() -> None:
+def test_kafka_python_covers_nearly_all_apis() -> None:
     names = {kind.__name__ for kind in (case.values[1] for case in MESSAGES)} - KAFKA_PYTHON.keys()
     assert {name for name in names if "Share" not in name and "DelegationToken" not in name} == {
         *("ConsumerGroupHeartbeatRequest", "ConsumerGroupHeartbeatResponse"),

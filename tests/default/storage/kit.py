@@ -1,4 +1,4 @@
-"""Verbs for tests of the engine: leave a store as a crash does, cut, flip and copy its bytes, fail at a chosen step.
+"""Helpers for engine tests: simulate a crash, truncate, flip and copy bytes, and fail at a chosen step.
 
 abandon      let a store go as a killed process does: nothing flushed, nothing sealed
 reboot       from now on the machine says that it was started anew

@@ -29,7 +29,7 @@ from tests.default.storage.kit import (
 )
 
 
-def test_cut_then_rebuild(path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Frames behind a cut reached the disk all the same: a later scan must not follow them into the past."""
     store = kafkalite.connect(path)
     for name in (b"A", b"B"):
@@ -61,7 +61,7 @@ def _bytes(path: Path, start: int, end: int) -> bytes:
     return file.read_bytes()[at : at + end - start]
 
 
-def test_search_on_misses_nothing(path: Path, tmp_path: Path) -> None:
+def test_search_finds_frames_after_a_damaged_one(path: Path, tmp_path: Path) -> None:
     """One bit of a middle frame's header: what follows is found though its neighbour is broken."""
     store = kafkalite.connect(path)
     for name in (b"A", b"B", b"C"):
@@ -80,7 +80,7 @@ def test_search_on_misses_nothing(path: Path, tmp_path: Path) -> None:
         assert again.check().ok
 
 
-def test_search_on_invents_nothing(path: Path, tmp_path: Path) -> None:
+def test_search_ignores_frames_embedded_in_a_torn_value(path: Path, tmp_path: Path) -> None:
     """A torn last frame whose value holds frames, whole and aligned, that claim to be durable far ahead."""
     store = kafkalite.connect(path)
     store.topic("t").append(b"A")
@@ -102,7 +102,7 @@ def test_search_on_invents_nothing(path: Path, tmp_path: Path) -> None:
         assert again.check().ok
 
 
-def test_orphan_group(path: Path, tmp_path: Path) -> None:
+def test_uncommitted_frames_never_duplicate_an_offset(path: Path, tmp_path: Path) -> None:
     """Killed between the journal's write and the index' commit, then a roll, then a rebuild: no offset twice."""
     store = kafkalite.connect(path)
     engine = engine_of(store)
@@ -152,7 +152,7 @@ def test_torn_index_pages(path: Path, tmp_path: Path, monkeypatch: pytest.Monkey
         abandon(store)
 
 
-def test_stuck_reader(path: Path) -> None:
+def test_idle_iterator_holds_no_snapshot(path: Path) -> None:
     """An iterator that is not asked for more holds no snapshot: the index' pages are used again."""
     with kafkalite.connect(path, durability="none") as store:
         topic = store.topic("t")

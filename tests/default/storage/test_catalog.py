@@ -44,12 +44,12 @@ def test_partitions_of_one_extent_and_of_several() -> None:
 
 
 @pytest.mark.parametrize("partition", [-1, 3, "0", None, 1.0])
-def test_a_partition_that_there_is_not(partition: int) -> None:
+def test_unknown_partition_is_rejected(partition: int) -> None:
     with pytest.raises(UnknownPartitionError, match="use 0 to 2"):
         TopicState("t", VALUE, 1).log_id(partition)
 
 
-def test_facts_become_rows_and_rows_go_with_them() -> None:
+def test_facts_set_and_delete_index_rows() -> None:
     topic = catalog.topic_fact("t", [[16, 1]], {})
     facts = [
         topic,
@@ -67,7 +67,7 @@ def test_facts_become_rows_and_rows_go_with_them() -> None:
     assert set(rows) >= {index.CATALOG + b"store", index.CATALOG + b"next_log"}
 
 
-def test_a_fact_of_a_later_version_is_kept_and_not_understood() -> None:
+def test_unknown_fact_is_preserved() -> None:
     sealed = catalog.batch_of([(("later", "x"), 5)])
     envelope = parse(sealed.prefix(0, 0) + sealed.fields + sealed.payload)
     ((key, value),) = catalog.rows(native.decode(envelope, sealed.payload))
@@ -75,7 +75,7 @@ def test_a_fact_of_a_later_version_is_kept_and_not_understood() -> None:
     assert value == b"\x05"
 
 
-def test_log_ids_are_never_given_out_twice(engine: Engine) -> None:
+def test_log_ids_are_never_reused(engine: Engine) -> None:
     first = catalog_changes.create_topic(engine, "a", 3, {})
     catalog_changes.delete_topic(engine, "a")
     second = catalog_changes.create_topic(engine, "a", 2, {})
@@ -84,7 +84,7 @@ def test_log_ids_are_never_given_out_twice(engine: Engine) -> None:
     assert ids == list(range(16, 22))
 
 
-def test_creating_what_there_is_gives_what_there_is(engine: Engine) -> None:
+def test_creating_an_existing_topic_returns_it(engine: Engine) -> None:
     first = catalog_changes.create_topic(engine, "a", 3, {"retention_ms": 7})
     tail = engine.index.positions().tail
     again = catalog_changes.create_topic(engine, "a", 9, {})
@@ -92,7 +92,7 @@ def test_creating_what_there_is_gives_what_there_is(engine: Engine) -> None:
     assert engine.index.positions().tail == tail
 
 
-def test_names_come_sorted_and_internal_logs_not_at_all(engine: Engine) -> None:
+def test_topic_names_are_sorted_and_exclude_internal_logs(engine: Engine) -> None:
     for name in ("b", "a.b", "a", "Z"):
         catalog_changes.create_topic(engine, name, 1, {})
     assert engine.topic_names() == ["Z", "a", "a.b", "b"]
@@ -177,7 +177,7 @@ def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: i
     assert engine.index.positions().tail == tail
 
 
-def test_no_log_ids_left_to_grow_by(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_adding_partitions_fails_when_log_ids_are_exhausted(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = catalog_changes.create_topic(engine, "a", 3, {})
     monkeypatch.setattr(catalog, "LOG_ID_LIMIT", 21)
     catalog_changes.alter_topic(engine, topic, {}, 5)

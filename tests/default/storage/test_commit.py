@@ -1,4 +1,4 @@
-"""Append: groups, conditions, sequences, rolls, and failures of the system."""
+"""Append: group commit, preconditions, sequences, segment rolls, and system errors."""
 
 import errno
 import os
@@ -60,7 +60,7 @@ def together(engine: Engine, *operations: Operation) -> None:
 # Groups
 
 
-def test_offsets_go_on_where_the_log_ended(engine: Engine) -> None:
+def test_offsets_continue_at_the_log_end(engine: Engine) -> None:
     assert engine.commit(append(b"a", b"b")).offsets == [0]
     assert engine.commit(append(b"c")).offsets == [2]
     assert engine.commit(append(b"d", log_id=LOG + 1)).offsets == [0]
@@ -77,7 +77,7 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
     assert all(operation.is_done and operation.error is None for operation in operations)
 
 
-def test_only_what_is_queued_can_be_in_the_hands_of_the_thread_that_appends(engine: Engine) -> None:
+def test_other_threads_append_only_queued_operations(engine: Engine) -> None:
     committer = engine.committer
     never_queued, queued = StoreBusyError("busy"), StoreBusyError("busy")
     one = append(b"x")
@@ -100,7 +100,7 @@ def test_an_operation_that_another_thread_appended_during_the_wait_for_the_lock_
     assert ends(engine, LOG) == [1]
 
 
-def test_an_operation_that_is_tried_again_while_another_thread_appends_is_there_once(engine: Engine) -> None:
+def test_retry_during_another_threads_append_is_written_once(engine: Engine) -> None:
     operation = append(b"x")
     with held_elsewhere(engine.locks.write):
         for _ in range(3):
@@ -111,7 +111,7 @@ def test_an_operation_that_is_tried_again_while_another_thread_appends_is_there_
     assert ends(engine, LOG) == [2]
 
 
-def test_one_that_fails_leaves_no_trace_in_its_neighbours(engine: Engine) -> None:
+def test_failed_operation_does_not_affect_its_group(engine: Engine) -> None:
     before, after = append(b"before"), append(b"after")
     conflicting = Operation([Append(LOG, batch(b"x")), Append(LOG + 1, batch(b"y"), None, 7)])
     together(engine, before, conflicting, after)
@@ -122,7 +122,7 @@ def test_one_that_fails_leaves_no_trace_in_its_neighbours(engine: Engine) -> Non
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
-def test_a_group_in_which_each_in_turn_fails(engine: Engine, place: int) -> None:
+def test_each_operation_of_a_group_fails_in_turn(engine: Engine, place: int) -> None:
     operations = [append(b"%d" % number) for number in range(3)]
     operations[place] = Operation([Append(LOG, batch(b"x"), None, 99)])
     together(engine, *operations)
@@ -131,7 +131,7 @@ def test_a_group_in_which_each_in_turn_fails(engine: Engine, place: int) -> None
     assert isinstance(operations[place].error, OffsetConflictError)
 
 
-def test_one_that_fails_alone_writes_nothing(engine: Engine) -> None:
+def test_single_failed_operation_writes_nothing(engine: Engine) -> None:
     tail = engine.index.positions().tail
     with pytest.raises(OffsetConflictError, match="ends at offset 0"):
         engine.commit(Operation([Append(LOG, batch(b"x"), None, 1)]))
@@ -143,7 +143,7 @@ def test_an_empty_operation_succeeds(engine: Engine) -> None:
     assert (operation.offsets, operation.error) == ([], None)
 
 
-def test_what_is_queued_is_appended_in_the_order_of_the_queue(engine: Engine) -> None:
+def test_operations_are_appended_in_queue_order(engine: Engine) -> None:
     catalog_changes.create_topic(engine, "t", 1, {})
     operations = [append(b"%d" % number) for number in range(50)]
     together(engine, *operations)
@@ -151,7 +151,7 @@ def test_what_is_queued_is_appended_in_the_order_of_the_queue(engine: Engine) ->
     assert read(engine, "t") == [b"%d" % number for number in range(50)]
 
 
-def test_a_decision_sees_what_was_queued_before_it(engine: Engine) -> None:
+def test_decide_sees_earlier_queued_operations(engine: Engine) -> None:
     seen = []
 
     def decide(snapshot: Snapshot) -> Sequence[Append]:
@@ -164,7 +164,7 @@ def test_a_decision_sees_what_was_queued_before_it(engine: Engine) -> None:
     assert [operation.offsets for operation in (first, decided, last)] == [[0], [1], [2]]
 
 
-def test_a_decision_that_raises_fails_alone(engine: Engine) -> None:
+def test_decide_that_raises_fails_only_its_operation(engine: Engine) -> None:
     def decide(_: Any) -> Sequence[Append]:
         raise UnknownTopicError("no such topic")
 
@@ -177,7 +177,7 @@ def test_a_decision_that_raises_fails_alone(engine: Engine) -> None:
 # Conditions
 
 
-def test_a_condition_is_on_what_was_appended_in_the_same_group(engine: Engine) -> None:
+def test_precondition_sees_appends_of_the_same_group(engine: Engine) -> None:
     operations = [Operation([Append(LOG, batch(b"x", b"y"), None, expected)]) for expected in (0, 2, 2, 4)]
     together(engine, *operations)
     assert [type(operation.error) for operation in operations] == [type(None)] * 2 + [OffsetConflictError, type(None)]
@@ -186,7 +186,7 @@ def test_a_condition_is_on_what_was_appended_in_the_same_group(engine: Engine) -
     assert (error.expected, error.actual) == (2, 4)
 
 
-def test_a_condition_on_several_logs_holds_for_all_or_none(engine: Engine) -> None:
+def test_preconditions_on_several_logs_are_atomic(engine: Engine) -> None:
     engine.commit(append(b"x"))
     for first, second in ((1, 1), (0, 0)):
         with pytest.raises(OffsetConflictError):
@@ -214,7 +214,7 @@ def sequenced(sequence: int, count: int = 1, epoch: int = 0, log_id: int = LOG) 
     )
 
 
-def test_a_repeat_is_answered_with_its_first_offset_and_written_once(engine: Engine) -> None:
+def test_duplicate_batch_returns_its_first_offset_and_is_written_once(engine: Engine) -> None:
     for number in range(5):
         engine.commit(sequenced(number * 2, 2))
     tail = engine.index.positions().tail
@@ -223,7 +223,7 @@ def test_a_repeat_is_answered_with_its_first_offset_and_written_once(engine: Eng
     assert engine.index.positions().tail == tail
 
 
-def test_a_repeat_that_has_no_room_in_the_segment_begins_no_other(engine: Engine) -> None:
+def test_duplicate_batch_does_not_roll_the_segment(engine: Engine) -> None:
     large = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)
     again = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)
     engine.commit(large)
@@ -234,7 +234,7 @@ def test_a_repeat_that_has_no_room_in_the_segment_begins_no_other(engine: Engine
         assert len(list(index.rows(transaction, index.SEGMENTS))) == 1
 
 
-def test_only_five_are_remembered(engine: Engine) -> None:
+def test_only_five_batches_per_producer_are_remembered(engine: Engine) -> None:
     for number in range(6):
         engine.commit(sequenced(number))
     assert engine.commit(sequenced(1)).offsets == [1]
@@ -243,7 +243,7 @@ def test_only_five_are_remembered(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize(("sequence", "count"), [(3, 1), (0, 2), (1, 2), (100, 1)])
-def test_a_gap_and_a_repeat_cut_otherwise_are_refused(engine: Engine, sequence: int, count: int) -> None:
+def test_sequence_gap_and_overlapping_batch_are_rejected(engine: Engine, sequence: int, count: int) -> None:
     engine.commit(sequenced(0))
     engine.commit(sequenced(1))
     with pytest.raises(SequenceError, match="2 is next"):
@@ -251,14 +251,14 @@ def test_a_gap_and_a_repeat_cut_otherwise_are_refused(engine: Engine, sequence: 
     assert engine.commit(sequenced(2)).offsets == [2]
 
 
-def test_repeats_within_one_group_are_recognised(engine: Engine) -> None:
+def test_duplicates_within_one_group_are_detected(engine: Engine) -> None:
     operations = [sequenced(0), sequenced(0), sequenced(1), sequenced(0), sequenced(1)]
     together(engine, *operations)
     assert [operation.offsets for operation in operations] == [[0], [0], [1], [0], [1]]
     assert ends(engine, LOG) == [2]
 
 
-def test_sequences_wrap_from_the_greatest_to_zero(engine: Engine) -> None:
+def test_sequences_wrap_to_zero(engine: Engine) -> None:
     start = SEQUENCE_LIMIT - 3
     engine.commit(sequenced(start, 2))
     engine.commit(sequenced(SEQUENCE_LIMIT - 1, 3))
@@ -280,7 +280,7 @@ def test_a_newer_epoch_fences_the_older_one(engine: Engine) -> None:
     assert ends(engine, LOG) == [3]
 
 
-def test_a_commit_half_of_which_is_a_repeat(engine: Engine) -> None:
+def test_commit_that_is_partly_a_duplicate(engine: Engine) -> None:
     engine.commit(sequenced(0))
     first, second = sequenced(0).appends[0], sequenced(0, log_id=LOG + 1).appends[0]
     assert engine.commit(Operation([first, second])).offsets == [0, 0]
@@ -288,7 +288,7 @@ def test_a_commit_half_of_which_is_a_repeat(engine: Engine) -> None:
     assert frames_of(engine.place.path)[-1].is_commit
 
 
-def test_a_repeat_of_what_is_not_published_yet_waits_for_it(engine: Engine) -> None:
+def test_duplicate_of_an_unpublished_batch_waits_for_publication(engine: Engine) -> None:
     operation = sequenced(0)
     engine.committer.submit([operation], FORTY)
     assert engine.index.positions().published < operation.end
@@ -296,7 +296,7 @@ def test_a_repeat_of_what_is_not_published_yet_waits_for_it(engine: Engine) -> N
     assert engine.index.positions().published >= operation.end
 
 
-def test_a_conflict_waits_until_what_it_saw_is_published(engine: Engine) -> None:
+def test_conflict_waits_until_the_conflicting_batch_is_published(engine: Engine) -> None:
     unpublished = append(b"x")
     engine.committer.submit([unpublished], FORTY)
     with pytest.raises(OffsetConflictError):
@@ -335,7 +335,7 @@ def fill(engine: Engine, left: int) -> None:
 
 
 @pytest.mark.parametrize("more", [-64, -16, -9, -8, -7, -1, 0, 1, 7, 8, 9, 64])
-def test_a_commit_around_the_size_of_what_is_left(engine: Engine, more: int) -> None:
+def test_commit_near_the_remaining_segment_size(engine: Engine, more: int) -> None:
     catalog_changes.create_topic(engine, "t", 1, {})
     sealed = sized(room(engine) - HEADER_SIZE + more)
     before = segment.number_of(engine.index.positions().tail)
@@ -363,7 +363,7 @@ def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size
     assert len(found[1] or b"") > size - 200
 
 
-def test_a_commit_beyond_the_greatest_size_fails_alone(engine: Engine) -> None:
+def test_commit_over_max_commit_bytes_fails_alone(engine: Engine) -> None:
     catalog_changes.alter_store(engine, {"max_commit_bytes": 1 << 20})
     first, large, last = append(b"1"), Operation([Append(LOG, sized(2 << 20))]), append(b"2")
     together(engine, first, large, last)
@@ -372,7 +372,7 @@ def test_a_commit_beyond_the_greatest_size_fails_alone(engine: Engine) -> None:
     assert (first.offsets, last.offsets) == ([0], [1])
 
 
-def test_without_a_prepared_segment_the_commit_says_so_and_appends_nothing(engine: Engine) -> None:
+def test_commit_without_a_prepared_segment_raises_and_appends_nothing(engine: Engine) -> None:
     large = Operation([Append(LOG, sized(600 * 1024))])
     tail = engine.index.positions().tail
     with pytest.raises(NeedsSegment) as caught:
@@ -383,7 +383,7 @@ def test_without_a_prepared_segment_the_commit_says_so_and_appends_nothing(engin
     assert engine.index.positions().tail == tail
 
 
-def test_what_fits_before_the_one_that_needs_a_segment_is_appended(engine: Engine) -> None:
+def test_operations_before_one_that_needs_a_segment_are_appended(engine: Engine) -> None:
     small = append(b"small")
     large = Operation([Append(LOG, sized(600 * 1024))])
     engine.committer._queue.append(small)
@@ -394,7 +394,7 @@ def test_what_fits_before_the_one_that_needs_a_segment_is_appended(engine: Engin
     assert engine.commit(large).offsets == [1]
 
 
-def test_a_segment_is_wanted_when_half_of_the_one_in_use_is_full(engine: Engine) -> None:
+def test_next_segment_is_requested_at_half_full(engine: Engine) -> None:
     assert not engine.committer.wants_segment
     engine.commit(Operation([Append(LOG, sized(100_000))]))
     assert not engine.committer.wants_segment
@@ -406,9 +406,7 @@ def test_a_segment_is_wanted_when_half_of_the_one_in_use_is_full(engine: Engine)
     assert not engine.committer.wants_segment
 
 
-def test_nobody_can_roll_into_a_segment_that_is_being_made_larger(
-    engine: Engine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_roll_into_a_segment_that_is_being_enlarged(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its zeros would be written over what another process appends meanwhile."""
     engine._prepare_now()
     assert engine.index.positions().spare_size > 0
@@ -456,9 +454,7 @@ def test_a_group_that_begins_with_a_failed_condition_on_a_roll(engine: Engine) -
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
 @pytest.mark.parametrize("rolls", [False, True])
-def test_a_full_disk_is_said_and_mends_itself(
-    engine: Engine, monkeypatch: pytest.MonkeyPatch, code: int, rolls: bool
-) -> None:
+def test_full_disk_raises_and_recovers(engine: Engine, monkeypatch: pytest.MonkeyPatch, code: int, rolls: bool) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
     engine._prepare_now()
     sealed = sized(300_000) if rolls else batch(b"x")
@@ -471,9 +467,7 @@ def test_a_full_disk_is_said_and_mends_itself(
 
 # Fails as long as `_roll` lets an OSError through that `_put` would translate.
 @pytest.mark.parametrize("rolls", [False, True])
-def test_an_error_of_the_disk_is_ours_and_mends_itself(
-    engine: Engine, monkeypatch: pytest.MonkeyPatch, rolls: bool
-) -> None:
+def test_disk_error_is_translated_and_recovers(engine: Engine, monkeypatch: pytest.MonkeyPatch, rolls: bool) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
     engine._prepare_now()
     sealed = sized(300_000) if rolls else batch(b"x")
@@ -491,7 +485,7 @@ def _raising(code: int) -> Any:
     return fail
 
 
-def test_a_lock_that_is_not_freed_in_time_is_named_and_nothing_is_left_in_the_queue(engine: Engine) -> None:
+def test_lock_timeout_names_the_lock_and_empties_the_queue(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
     take = disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE)
     assert disk.is_taken(take)

@@ -36,7 +36,7 @@ def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[byt
 
 
 @pytest.mark.parametrize("rolls", [False, True])
-def test_a_leader_interrupted_at_every_step_loses_and_doubles_nothing(engine: Engine, rolls: bool) -> None:
+def test_interrupt_at_every_step_loses_and_duplicates_nothing(engine: Engine, rolls: bool) -> None:
     came = 0
     for at in range(1, 40):
         catalog_changes.create_topic(engine, "t", 1, {})
@@ -89,7 +89,7 @@ class Interrupt:
 # Fails as long as an interrupt between the index' commit and `_mark_done` appends a group twice, and one right after
 # `_queue.append` leaves an operation in the queue whose owner was told that it was interrupted.
 @pytest.mark.parametrize("takes_all", [True, False])
-def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: Engine, takes_all: bool) -> None:
+def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, takes_all: bool) -> None:
     """With a decision in the queue a group takes only a part of it."""
     at = 1
     while True:
@@ -113,13 +113,13 @@ def test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(engine: 
     assert at > 50
 
 
-def test_an_interrupt_while_the_map_is_enlarged_loses_and_doubles_nothing(
+def test_interrupt_during_map_growth_loses_and_duplicates_nothing(
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
     path: Path,
 ) -> None:
     repeat_every_write(monkeypatch)
-    test_a_leader_interrupted_at_every_moment_loses_and_doubles_nothing(request.getfixturevalue("engine"), False)
+    test_interrupt_at_every_moment_loses_and_duplicates_nothing(request.getfixturevalue("engine"), False)
 
 
 def _decided(appends: Sequence[Append]) -> Operation:
@@ -128,7 +128,7 @@ def _decided(appends: Sequence[Append]) -> Operation:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("rolls", [False, True])
-def test_a_commit_killed_at_every_step_is_there_whole_or_not_at_all(engine: Engine, rolls: bool) -> None:
+def test_commit_killed_at_every_step_is_atomic(engine: Engine, rolls: bool) -> None:
     """What the killed one leaves is written over by the next; the engine stays, as another process' would."""
     appended: list[bytes] = []
     catalog_changes.create_topic(engine, "t", 2, {})

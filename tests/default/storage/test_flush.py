@@ -1,4 +1,4 @@
-"""Publish: what readers see moves with the flush; a flush that failed is never believed, and mends itself."""
+"""Flushing: when commits become visible, and recovery from a failed flush."""
 
 import contextlib
 import errno
@@ -89,7 +89,7 @@ def test_a_commit_is_visible_when_it_is_durable(engine: Engine) -> None:
     assert (positions.flush_failed, engine.wakeup.page.flush_state()[1]) == (0, 0)
 
 
-def test_one_flush_serves_all_that_was_appended(engine: Engine, bad_disk: BadDisk) -> None:
+def test_one_flush_covers_all_appends(engine: Engine, bad_disk: BadDisk) -> None:
     for _ in range(20):
         engine.committer.submit([append(b"x")], 60)
     bad_disk.good = 0
@@ -109,9 +109,7 @@ def test_a_flush_after_a_roll_covers_both_segments(engine: Engine, bad_disk: Bad
 
 
 @pytest.mark.parametrize("durability", ["interval", "none"])
-def test_without_a_wait_for_the_disk_a_commit_is_visible_at_once(
-    path: Path, bad_disk: BadDisk, durability: str
-) -> None:
+def test_commit_without_a_flush_wait_is_visible_at_once(path: Path, bad_disk: BadDisk, durability: str) -> None:
     with kafkalite.connect(path, durability=durability, flush_interval_ms=3_600_000) as store:  # type: ignore[arg-type]
         topic = store.topic("t")
         bad_disk.good = 0
@@ -128,7 +126,7 @@ def test_without_a_wait_for_the_disk_a_commit_is_visible_at_once(
     assert state_of(path).state is SuperblockState.SEALED
 
 
-def test_an_interval_store_is_flushed_by_the_keeper(path: Path, manual_clock: ManualClock) -> None:
+def test_interval_store_is_flushed_in_the_background(path: Path, manual_clock: ManualClock) -> None:
     with kafkalite.connect(path, durability="interval", flush_interval_ms=100) as store:
         topic = store.topic("t")
         topic.append(b"x")
@@ -142,7 +140,7 @@ def test_an_interval_store_is_flushed_by_the_keeper(path: Path, manual_clock: Ma
 
 
 @pytest.mark.parametrize("durability", ["interval", "none"])
-def test_a_store_that_begins_to_promise_more_flushes_first(path: Path, durability: str) -> None:
+def test_raising_durability_flushes_first(path: Path, durability: str) -> None:
     with kafkalite.connect(path, durability=durability, flush_interval_ms=3_600_000) as store:  # type: ignore[arg-type]
         store.topic("t").append(b"x")
         store.alter(durability="commit")
@@ -156,7 +154,7 @@ def test_a_store_that_begins_to_promise_more_flushes_first(path: Path, durabilit
 # A flush that fails
 
 
-def test_a_flush_that_fails_once_is_said_and_then_mended(
+def test_failed_flush_raises_and_then_recovers(
     engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]
 ) -> None:
     durable = engine.index.positions().durable
@@ -173,7 +171,7 @@ def test_a_flush_that_fails_once_is_said_and_then_mended(
     assert (positions.flush_failed, engine.wakeup.page.flush_state()[1]) == (0, 0)
 
 
-def test_while_the_disk_is_broken_appends_are_refused_and_readers_go_on(path: Path, bad_disk: BadDisk) -> None:
+def test_failing_disk_refuses_appends_but_allows_reads(path: Path, bad_disk: BadDisk) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", partitions=2)
         for number in range(3):
@@ -204,7 +202,9 @@ def test_appends_after_a_failed_flush_are_not_written(engine: Engine, bad_disk: 
     bad_disk.broken = False
 
 
-def test_store_flush_mends_too(engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]) -> None:
+def test_store_flush_recovers_from_a_failed_flush(
+    engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]
+) -> None:
     bad_disk.broken = True
     with pytest.raises(StoreFailedError):
         engine.commit(append(b"x"))
@@ -214,7 +214,7 @@ def test_store_flush_mends_too(engine: Engine, bad_disk: BadDisk, rewritten: lis
     assert engine.index.positions().flush_failed == 0
 
 
-def test_an_idempotent_batch_is_recognised_when_it_is_sent_again(engine: Engine, bad_disk: BadDisk) -> None:
+def test_an_idempotent_batch_is_recognized_when_it_is_sent_again(engine: Engine, bad_disk: BadDisk) -> None:
     fields = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
     bad_disk.broken, bad_disk.times = True, 1
     with pytest.raises(StoreFailedError):
@@ -223,7 +223,7 @@ def test_an_idempotent_batch_is_recognised_when_it_is_sent_again(engine: Engine,
     assert engine.commit(append(b"y")).offsets == [1]
 
 
-def test_a_store_closed_while_its_disk_is_broken_goes_on_when_it_is_mended(path: Path, bad_disk: BadDisk) -> None:
+def test_store_closed_on_a_failing_disk_reopens_after_the_disk_recovers(path: Path, bad_disk: BadDisk) -> None:
     store = kafkalite.connect(path)
     topic = store.topic("t")
     topic.append(b"good")
@@ -270,7 +270,7 @@ def test_a_flush_abandoned_at_each_step_is_written_again_by_the_next(
     assert engine.wakeup.page.flush_state()[1] == 0
 
 
-def test_an_interrupt_while_it_flushes_is_raised_when_the_outcome_is_known(engine: Engine) -> None:
+def test_interrupt_during_a_flush_is_raised_once_the_outcome_is_known(engine: Engine) -> None:
     operation = append(b"x")
     with pytest.raises(KeyboardInterrupt), Fault(3, KeyboardInterrupt):
         engine.commit(operation)
@@ -278,7 +278,7 @@ def test_an_interrupt_while_it_flushes_is_raised_when_the_outcome_is_known(engin
     assert positions.published == positions.tail == operation.end
 
 
-def test_time_that_runs_out_while_another_flushes_leaves_the_outcome_unknown(engine: Engine) -> None:
+def test_timeout_during_another_flush_leaves_the_outcome_unknown(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
     assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
     with pytest.raises(OutcomeUnknownError, match="but not flushed"):
@@ -288,13 +288,13 @@ def test_time_that_runs_out_while_another_flushes_leaves_the_outcome_unknown(eng
 
 
 @pytest.mark.parametrize("due_in_s", [0.02, 3600.0, -3600.0])
-def test_who_was_killed_while_it_flushed_is_believed_until_that_was_due(engine: Engine, due_in_s: float) -> None:
+def test_killed_flusher_is_awaited_until_its_due_time(engine: Engine, due_in_s: float) -> None:
     engine.wakeup.page.set_flush_due(clock.boot_ns() + int(due_in_s * 1e9))
     assert engine.commit(append(b"x"), timeout=60).offsets == [0]
     assert engine.wakeup.page.flush_state() == (engine.index.positions().tail, 0)
 
 
-def test_who_tries_in_vain_leaves_it_on_the_page_that_another_flushes(engine: Engine) -> None:
+def test_failed_lock_attempt_keeps_the_other_flushers_due_time(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
     assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
     engine.wakeup.page.set_flush_due(1)  # long ago: it takes longer than it should
@@ -304,7 +304,7 @@ def test_who_tries_in_vain_leaves_it_on_the_page_that_another_flushes(engine: En
     os.close(fd)
 
 
-def test_time_that_runs_out_before_it_is_mended_leaves_the_outcome_unknown(
+def test_timeout_before_flush_recovery_leaves_the_outcome_unknown(
     engine: Engine, bad_disk: BadDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That a failed flush is mended is said in the index: of all flushes only such a one needs WRITE."""
@@ -349,7 +349,7 @@ def test_a_durable_commit_is_one_transaction(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("killed", [True, False])
-def test_what_the_index_does_not_say_yet_outlives_the_process(
+def test_flushed_position_in_the_shared_page_outlives_the_process(
     path: Path, killed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = kafkalite.connect(path)
@@ -368,7 +368,7 @@ def test_what_the_index_does_not_say_yet_outlives_the_process(
         assert store.check().ok
 
 
-def test_a_full_disk_at_the_last_close_leaves_it_to_the_next_opener(path: Path) -> None:
+def test_full_disk_at_the_last_close_defers_sealing_to_the_next_open(path: Path) -> None:
     """All is acknowledged and on the disk: there is nothing that closing could report."""
 
     def full(self: Flusher, *_: object) -> None:
@@ -386,7 +386,7 @@ def test_a_full_disk_at_the_last_close_leaves_it_to_the_next_opener(path: Path) 
     assert state_of(path).state is SuperblockState.SEALED
 
 
-def test_a_page_that_says_more_than_was_appended_is_not_believed(engine: Engine) -> None:
+def test_flushed_position_beyond_the_tail_is_ignored(engine: Engine) -> None:
     end = engine.commit(append(b"x")).end
     engine.wakeup.page.set_flushed(end + 8, 0)
     assert engine.index.positions().published == engine.index.positions().tail == end
@@ -399,9 +399,7 @@ def test_a_page_that_says_more_than_was_appended_is_not_believed(engine: Engine)
 
 
 @pytest.mark.parametrize("says", ["flush under way", "nothing under way", "no page"])
-def test_who_opens_after_all_were_killed_hears_of_a_flush_that_did_not_end(
-    path: Path, rewritten: list[tuple[int, int]], says: str
-) -> None:
+def test_open_after_a_kill_detects_an_unfinished_flush(path: Path, rewritten: list[tuple[int, int]], says: str) -> None:
     store = kafkalite.connect(path, durability="none")
     store.topic("t").append(b"x")
     before = engine_of(store).index.positions()
@@ -420,7 +418,7 @@ def test_who_opens_after_all_were_killed_hears_of_a_flush_that_did_not_end(
 
 
 # Fails as long as the in-process half of a lock is waited for without a limit of time.
-def test_time_runs_out_also_while_a_thread_of_this_process_flushes(engine: Engine) -> None:
+def test_timeout_applies_while_another_thread_flushes(engine: Engine) -> None:
     """A disk that hangs must not hold a caller beyond the time he allowed (`max_block_ms`)."""
     answered = threading.Event()
     errors: list[BaseException] = []

@@ -1,4 +1,4 @@
-"""A store against a dictionary of lists: whatever is done to both, they say the same.
+"""Model-based test: a store behaves like a dictionary of lists.
 
 Whatever comes between, closing, a killed process, another boot, a lost index: all is there again.
 """
@@ -234,7 +234,7 @@ class StoreMachine(RuleBasedStateMachine):
 @pytest.mark.matrix
 @pytest.mark.parametrize("durability", ["commit", "interval", "none"])
 @pytest.mark.parametrize("layout", ["file", "directory", "memory"])
-def test_a_store_says_what_a_dictionary_of_lists_says(layout: str, durability: str) -> None:
+def test_store_matches_the_model(layout: str, durability: str) -> None:
     machine = type("Machine", (StoreMachine,), {"layout": layout, "durability": durability})
     _run(machine, settings(max_examples=12, stateful_step_count=30))
 

@@ -1,4 +1,4 @@
-"""A store that is moved or deleted while it is open: it goes on at its new place or says so, and spares all others."""
+"""A store that is moved or deleted while open continues or raises, and never touches another store."""
 
 import shutil
 from pathlib import Path
@@ -45,7 +45,7 @@ def remove(path: Path) -> None:
         shutil.rmtree(one) if one.is_dir() else one.unlink()
 
 
-def test_a_moved_store_goes_on_and_never_touches_the_new_one_at_its_old_path(
+def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
     path: Path, tmp_path: Path, open_store: OpenStore
 ) -> None:
     old = open_store(path)
@@ -116,7 +116,7 @@ def test_a_deleted_store_that_does_not_wait_for_flushes_refuses_the_next_segment
         store.close()
 
 
-def test_a_new_store_among_the_remains_of_a_deleted_one_is_spared(tmp_path: Path, open_store: OpenStore) -> None:
+def test_new_store_in_the_directory_of_a_deleted_one_is_not_touched(tmp_path: Path, open_store: OpenStore) -> None:
     """`rm store/*`: the old process has the directory of the new store open."""
     path = tmp_path / "store"
     old = open_store(path, durability="none")

@@ -86,7 +86,7 @@ def interrupted_creations(path: Path, **settings: Any) -> list[Path]:
     raise AssertionError("creation never ran through")
 
 
-def test_a_creation_interrupted_at_every_step_is_begun_again(path: Path) -> None:
+def test_creation_interrupted_at_every_step_restarts(path: Path) -> None:
     places = interrupted_creations(path)
     assert len(places) > 10
     for place in places:
@@ -99,14 +99,14 @@ def test_a_creation_interrupted_at_every_step_is_begun_again(path: Path) -> None
 
 
 # Fails as long as the settings are a commit of their own after the creation.
-def test_a_creation_interrupted_at_every_step_keeps_the_settings_it_is_begun_again_with(path: Path) -> None:
+def test_restarted_creation_uses_the_new_settings(path: Path) -> None:
     for place in interrupted_creations(path, durability="none", segment_bytes=1 << 20):
         with kafkalite.connect(place, durability="none", segment_bytes=1 << 20) as store:
             assert store.settings["durability"] == "none"
             assert store.check().ok
 
 
-def test_an_interrupted_creation_is_no_store_for_who_does_not_create(path: Path) -> None:
+def test_unfinished_store_is_not_found_without_create(path: Path) -> None:
     with pytest.raises(Killed), Fault(9, Killed):
         kafkalite.connect(path)
     with pytest.raises(StoreNotFoundError, match="never finished"):
@@ -128,7 +128,7 @@ def test_a_new_store_takes_at_most_two_mebibytes(path: Path) -> None:
 
 
 @pytest.mark.parametrize("read_only", [True, False])
-def test_what_is_not_there_is_not_made_unasked(path: Path, read_only: bool) -> None:
+def test_missing_store_is_not_created_without_create(path: Path, read_only: bool) -> None:
     with pytest.raises(StoreNotFoundError, match="no store at"):
         kafkalite.connect(path, create=read_only, read_only=read_only)
     assert list(path.parent.iterdir()) == []
@@ -146,7 +146,7 @@ def test_closing_leaves_journal_superblock_and_index(path: Path) -> None:
     assert state_of(path).state is SuperblockState.SEALED
 
 
-def test_a_store_is_open_on_disk_before_anything_is_written(path: Path) -> None:
+def test_superblock_is_marked_open_before_any_write(path: Path) -> None:
     filled(path)
     store = kafkalite.connect(path)
     assert state_of(path).state is SuperblockState.OPEN
@@ -154,7 +154,7 @@ def test_a_store_is_open_on_disk_before_anything_is_written(path: Path) -> None:
     store.close()
 
 
-def test_the_last_handle_of_a_process_closes(path: Path) -> None:
+def test_last_handle_closes_the_engine(path: Path) -> None:
     first, second = kafkalite.connect(path), kafkalite.connect(path)
     assert engine_of(first) is engine_of(second)
     first.close()
@@ -193,7 +193,7 @@ def test_a_sealed_store_is_trusted(path: Path, rebuilds: list[Path], monkeypatch
 
 
 @pytest.mark.parametrize("restart", [reboot, remount])
-def test_a_page_of_another_boot_or_mount_says_nothing_whatever_else_lies_beside_it(
+def test_shared_page_of_another_boot_or_mount_is_ignored(
     path: Path, monkeypatch: pytest.MonkeyPatch, restart: Callable[[pytest.MonkeyPatch], None]
 ) -> None:
     """It would be believed: how far flushes came, and what members have in hand, stand there only."""
@@ -249,7 +249,7 @@ def test_a_sealed_store_is_trusted_in_another_mount(
     assert rebuilds == []
 
 
-def test_an_index_older_than_the_journal_is_built_again_after_a_crash(path: Path, rebuilds: list[Path]) -> None:
+def test_stale_index_is_rebuilt_after_a_crash(path: Path, rebuilds: list[Path]) -> None:
     """As a file system leaves it that lost the index's last pages, where the system has no number for its mounts."""
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
@@ -312,9 +312,7 @@ DAMAGES: list[Callable[[Path], None]] = [
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_an_index_that_is_not_the_one_it_was_is_built_again(
-    path: Path, rebuilds: list[Path], damage: Callable[[Path], None]
-) -> None:
+def test_replaced_index_is_rebuilt(path: Path, rebuilds: list[Path], damage: Callable[[Path], None]) -> None:
     filled(path)
     damage(path)
     holds(path)
@@ -322,7 +320,9 @@ def test_an_index_that_is_not_the_one_it_was_is_built_again(
 
 
 @pytest.mark.parametrize("damage", [_missing, _another_inode, _another_schema])
-def test_the_same_after_a_crash(path: Path, rebuilds: list[Path], damage: Callable[[Path], None]) -> None:
+def test_replaced_index_is_rebuilt_after_a_crash(
+    path: Path, rebuilds: list[Path], damage: Callable[[Path], None]
+) -> None:
     filled(path)
     abandon(kafkalite.connect(path))
     damage(path)
@@ -343,7 +343,7 @@ def test_an_older_copy_of_the_index_put_back_is_noticed(path: Path, rebuilds: li
 
 
 @pytest.mark.parametrize("leaves", ["sealed", "open"])
-def test_a_copy_of_the_journal_alone_is_a_whole_store(
+def test_journal_without_its_index_is_a_complete_store(
     path: Path, tmp_path: Path, rebuilds: list[Path], leaves: str
 ) -> None:
     store = kafkalite.connect(path)
@@ -462,7 +462,7 @@ def test_a_network_file_system_is_refused_and_nothing_is_made(
 # Read-only
 
 
-def test_read_only_where_one_may_write_works_beside_writers(path: Path) -> None:
+def test_read_only_open_with_write_permission_works_beside_writers(path: Path) -> None:
     filled(path)
     with kafkalite.connect(path, read_only=True) as store:
         assert values(store) == NAMES

@@ -1,4 +1,4 @@
-"""Recovery: eras, cuts, damage. What was acknowledged comes back, or an error says that it cannot."""
+"""Recovery: eras, truncation and corruption. Acknowledged records are recovered, or an error is raised."""
 
 import os
 import random
@@ -129,7 +129,7 @@ def test_recoveries_without_an_append_between_them(path: Path, monkeypatch: pyte
     assert recovered(path) == NAMES
 
 
-def test_everything_of_the_catalog_survives(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_catalog_survives_recovery(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(path, durability="interval", segment_bytes=1 << 20)
     store.topic("gone", partitions=3).append(b"x")
     store.topic("t", partitions=4, retention_ms=5).append(b"y", partition=3)
@@ -195,7 +195,7 @@ def test_a_store_of_many_segments(path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert recovered(path) == expected
 
 
-# Recovery interrupted (F11)
+# Recovery interrupted
 
 
 @pytest.mark.matrix
@@ -236,7 +236,7 @@ def test_a_recovery_on_a_full_disk_changes_nothing(path: Path, tmp_path: Path, m
 # Torn tails
 
 
-def test_a_last_frame_torn_at_every_eighth_byte_is_cut(path: Path, tmp_path: Path) -> None:
+def test_frame_torn_at_every_eighth_byte_is_truncated(path: Path, tmp_path: Path) -> None:
     crashed(path, names=[b"a" * 50, b"b" * 50])
     last = user_frames(path)[-1]
     length = frame.HEADER_SIZE + last.length
@@ -246,7 +246,7 @@ def test_a_last_frame_torn_at_every_eighth_byte_is_cut(path: Path, tmp_path: Pat
         assert recovered(place) == [b"a" * 50], kept
 
 
-def test_a_torn_tail_of_a_store_that_flushes_at_close_is_cut_where_it_is_torn(path: Path, tmp_path: Path) -> None:
+def test_torn_tail_of_a_store_that_flushes_at_close_is_truncated_at_the_tear(path: Path, tmp_path: Path) -> None:
     crashed(path, "none")
     for number, found in enumerate(user_frames(path)):
         place = copied(path, tmp_path, f"copy{number}")
@@ -254,7 +254,7 @@ def test_a_torn_tail_of_a_store_that_flushes_at_close_is_cut_where_it_is_torn(pa
         assert recovered(place) == NAMES[:number]
 
 
-def test_a_commit_over_several_logs_is_there_whole_or_not_at_all(path: Path, tmp_path: Path) -> None:
+def test_commit_over_several_logs_is_atomic(path: Path, tmp_path: Path) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"before")
     store.topic("u", partitions=3)
@@ -274,7 +274,7 @@ def test_a_commit_over_several_logs_is_there_whole_or_not_at_all(path: Path, tmp
         assert again.check().ok
 
 
-def test_what_lies_beyond_a_cut_is_never_entered_again(path: Path, tmp_path: Path) -> None:
+def test_truncated_frames_never_return(path: Path, tmp_path: Path) -> None:
     """Frames behind the cut verify, and follow: only the next segment's header says that they do not count."""
     crashed(path, "none")
     place = copied(path, tmp_path, "copy")
@@ -294,7 +294,7 @@ def test_what_lies_beyond_a_cut_is_never_entered_again(path: Path, tmp_path: Pat
     assert recovered(place) == [*NAMES[:3], b"new", b"new", b"new"]
 
 
-def test_a_group_that_was_never_committed_is_there_whole_or_not_at_all(path: Path, tmp_path: Path) -> None:
+def test_uncommitted_group_is_recovered_atomically(path: Path, tmp_path: Path) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"before")
     with pytest.raises(Killed), Fault(2, Killed):
@@ -325,9 +325,7 @@ def test_a_roll_killed_at_every_step(path: Path, tmp_path: Path, at: int) -> Non
 # Damage
 
 
-def test_a_flipped_bit_in_what_was_acknowledged_is_an_error_and_nothing_is_discarded(
-    path: Path, tmp_path: Path
-) -> None:
+def test_flipped_bit_in_acknowledged_data_raises_and_discards_nothing(path: Path, tmp_path: Path) -> None:
     crashed(path)
     frames = user_frames(path)
     random_ = random.Random(5)
@@ -375,7 +373,7 @@ def test_any_flipped_bit_of_a_closed_store_is_noticed(path: Path, tmp_path: Path
             continue
 
 
-def test_damage_to_what_a_recovery_accepted_is_an_error(path: Path, tmp_path: Path) -> None:
+def test_damage_to_recovered_data_is_an_error(path: Path, tmp_path: Path) -> None:
     """The header of the era's segment is written when what lies before it is durable: it witnesses all of that."""
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
@@ -449,7 +447,7 @@ def test_a_damaged_end_of_a_segment_in_the_middle_is_an_error(path: Path, tmp_pa
         kafkalite.connect(place)
 
 
-def test_a_segment_of_another_store_is_neither_taken_in_nor_removed(tmp_path: Path) -> None:
+def test_segment_of_another_store_is_neither_used_nor_removed(tmp_path: Path) -> None:
     place = copied(crashed(tmp_path / "one"), tmp_path, "copy")
     other, _ = rolled(tmp_path / "other")
     stranger = place / f"{2:020d}.segment"

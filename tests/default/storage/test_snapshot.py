@@ -45,7 +45,7 @@ def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
     assert not lifecycle.is_own(engine_of(store).reading)  # the error released the lock
 
 
-def test_only_a_decision_sets_volatile_state(store: kafkalite.Store) -> None:
+def test_only_a_writable_snapshot_sets_volatile_state(store: kafkalite.Store) -> None:
     def lock(snapshot: WritableSnapshot) -> list[Append]:
         snapshot.set_share_locks(b"key", b"locks")
         return []

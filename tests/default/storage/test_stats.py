@@ -1,4 +1,4 @@
-"""Statistics: what all processes did is counted once, wherever they did it."""
+"""Statistics: the operations of all processes are counted exactly once."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return tmp_path / str(request.param)
 
 
-def test_a_new_store_has_done_nothing(path: Path) -> None:
+def test_counters_of_a_new_store_are_zero(path: Path) -> None:
     with kafkalite.connect(path) as store:
         found = store.admin.stats()
         assert (found.commits, found.batches, found.records, found.flushes, found.appended_bytes) == (0,) * 5
@@ -28,7 +28,7 @@ def test_a_new_store_has_done_nothing(path: Path) -> None:
         assert store.check().ok
 
 
-def test_bytes_are_those_of_the_frames(path: Path) -> None:
+def test_appended_bytes_equal_the_frame_sizes(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         before, tail = store.admin.stats(), engine_of(store).index.positions().tail
@@ -55,7 +55,7 @@ def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None
         assert store.check().ok
 
 
-def test_what_was_not_flushed_shows_until_it_is(path: Path) -> None:
+def test_unpublished_bytes_show_until_the_flush(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         engine = engine_of(store)
@@ -76,7 +76,7 @@ def test_a_failed_or_repeated_operation_is_not_counted(path: Path) -> None:
         assert store.check().ok
 
 
-def test_figures_by_name(path: Path) -> None:
+def test_stats_by_name(path: Path) -> None:
     with kafkalite.connect(path) as store:
         found = store.admin.stats()
         assert found.as_dict()["segments"] == found.segments
@@ -84,7 +84,7 @@ def test_figures_by_name(path: Path) -> None:
         assert store.check().ok
 
 
-def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path) -> None:
+def test_watch_counts_incrementally_and_drops_removed_records(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic, watch = store.topic("t", partitions=2), PartitionWatch(engine_of(store))
         assert watch.poll() == [("t", 0, 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0, 0)]
@@ -108,7 +108,7 @@ def test_a_watch_counts_only_what_is_new_and_forgets_what_was_removed(path: Path
         assert store.check().ok
 
 
-def test_a_watch_counts_a_compacted_partition_anew(path: Path) -> None:
+def test_watch_recounts_a_compacted_partition(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(engine_of(store))
         for _ in range(9):
@@ -157,7 +157,7 @@ def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch:
             assert (found.end_offset, found.records) == (2, records)
 
 
-def test_a_cleaning_is_seen(path: Path) -> None:
+def test_stats_show_a_running_cleaning(path: Path) -> None:
     with kafkalite.connect(path) as store:
         assert not store.admin.stats().is_cleaning
         with CleanerLock(resolve(path).file, shared=False, timeout=0):

@@ -1,4 +1,4 @@
-"""The background thread: tasks run once, when due, whatever the others do; the thread ends and starts again."""
+"""The background thread: tasks run once and when due; the thread exits when idle and restarts."""
 
 import logging
 import threading
@@ -54,7 +54,7 @@ def test_a_task_that_raises_is_logged_and_the_next_one_runs(
     assert error.__name__ in caplog.text
 
 
-def test_the_thread_goes_when_idle_and_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_exits_when_idle_and_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(background, "IDLE_SECONDS", 0)
     tasks = BackgroundThread()
     for _ in range(3):
@@ -68,7 +68,7 @@ def test_the_thread_goes_when_idle_and_comes_back(monkeypatch: pytest.MonkeyPatc
         assert tasks._thread is None
 
 
-def test_a_task_may_ask_for_another() -> None:
+def test_task_may_schedule_another() -> None:
     done = threading.Event()
     tasks = BackgroundThread()
     tasks.after(0, lambda: tasks.after(0, done.set))

@@ -1,4 +1,4 @@
-"""What the system is asked, where its answer is not what one would think."""
+"""Edge cases of the system calls in `disk`."""
 
 import contextlib
 import errno
@@ -16,11 +16,11 @@ from kafkalite.system import disk
 
 
 @pytest.mark.parametrize(("start", "found"), [(0, 2), (2, 2), (3, 10), (11, -1), (99, -1)])
-def test_a_search_finds_the_next_one(start: int, found: int) -> None:
+def test_find_returns_the_next_match(start: int, found: int) -> None:
     assert disk.find(b"..klfr....klfr.", b"klfr", start) == found
 
 
-def test_what_ends_with_the_last_byte_is_left_out() -> None:
+def test_find_excludes_the_last_byte() -> None:
     assert disk.find(b"....klfr", b"klfr", 0) == -1
     assert disk.find(b"", b"klfr", 0) == -1
 
@@ -102,5 +102,5 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
         assert store.check().ok
 
 
-def test_an_open_file_whose_creation_was_interrupted_goes_quietly() -> None:
+def test_interrupted_open_file_is_finalized_without_error() -> None:
     object.__new__(disk.OpenFile).__del__()

@@ -1,4 +1,4 @@
-"""Member files: who lives, and how far each member came, as other processes see it."""
+"""Member files: each member's liveness and positions, as other processes see them."""
 
 import errno
 from collections.abc import Iterator
@@ -42,7 +42,7 @@ def processes(tmp_path: Path) -> Iterator[tuple[Process, Process]]:
     other.die()
 
 
-def test_liveness_is_the_lock(processes: tuple[Process, Process]) -> None:
+def test_member_is_alive_while_it_holds_its_lock(processes: tuple[Process, Process]) -> None:
     one, other = processes
     file = one.files.create(new_name(), 1000)
     assert one.files.is_alive(file.name)
@@ -53,7 +53,7 @@ def test_liveness_is_the_lock(processes: tuple[Process, Process]) -> None:
     assert other.files.dead() == {file.name}
 
 
-def test_one_that_is_away_or_removed_is_not_dead_and_beats_no_more(processes: tuple[Process, Process]) -> None:
+def test_absent_or_removed_member_is_not_dead_and_sends_no_heartbeat(processes: tuple[Process, Process]) -> None:
     one, other = processes
     file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
     seen = other.files.find(file.name)
@@ -68,7 +68,7 @@ def test_one_that_is_away_or_removed_is_not_dead_and_beats_no_more(processes: tu
     assert other.files.dead() == {beside.name}
 
 
-def test_one_that_ended_leaves_nothing(processes: tuple[Process, Process]) -> None:
+def test_ended_member_leaves_no_file_or_lock(processes: tuple[Process, Process]) -> None:
     one, other = processes
     file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
     one.files.end(file)
@@ -81,7 +81,7 @@ def test_one_that_ended_leaves_nothing(processes: tuple[Process, Process]) -> No
     file.move(1, 2)  # it wakes up late: nobody reads that
 
 
-def test_one_that_finds_the_disk_full_leaves_nothing(processes: tuple[Process, Process]) -> None:
+def test_full_disk_leaves_no_member_file_or_lock(processes: tuple[Process, Process]) -> None:
     one, other = processes
     name = new_name()
     with Injector(failing(errno.ENOSPC, lasting=False), 2) as fault, pytest.raises(StoreFullError):
@@ -111,7 +111,7 @@ def test_positions_are_seen_by_others(processes: tuple[Process, Process]) -> Non
     assert seen.confirmed() == {17: 9, 18: 7, 20: 1}
 
 
-def test_a_member_without_cells_shows_that_it_goes_on(processes: tuple[Process, Process]) -> None:
+def test_member_without_cells_reports_progress(processes: tuple[Process, Process]) -> None:
     file = processes[0].files.create(new_name(), 1000)
     seen = [file.progress()]
     for offset in (5, 6):
@@ -121,7 +121,7 @@ def test_a_member_without_cells_shows_that_it_goes_on(processes: tuple[Process, 
     assert file.confirmed() == {}
 
 
-def test_a_file_grows_under_a_run_and_under_those_who_read_it(processes: tuple[Process, Process]) -> None:
+def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Process, Process]) -> None:
     one, other = processes
     file = one.files.create(new_name(), 1000)
     file.keep({1: 10})
@@ -138,7 +138,7 @@ def test_a_file_grows_under_a_run_and_under_those_who_read_it(processes: tuple[P
     assert again.confirmed() == many | {1: 12}
 
 
-def test_a_static_member_whose_file_is_gone_gets_another_for_its_deadline(processes: tuple[Process, Process]) -> None:
+def test_missing_file_of_a_static_member_is_recreated(processes: tuple[Process, Process]) -> None:
     one, other = processes
     name = "0123456789abcde"
     file = one.files.find_or_make(f"c-{name}", 2**62)
@@ -154,7 +154,7 @@ def test_a_static_member_whose_file_is_gone_gets_another_for_its_deadline(proces
 @pytest.mark.parametrize(
     "member_id", ["", "consumer-1", "a-b-c", "0123456789ABCDE", "x-" + "f" * 16, "x-../../page/abc"]
 )
-def test_the_id_of_a_kafka_client_names_a_file_all_the_same(processes: tuple[Process, Process], member_id: str) -> None:
+def test_kafka_client_member_id_maps_to_a_file_name(processes: tuple[Process, Process], member_id: str) -> None:
     one, other = processes
     name = file_name(member_id)
     assert not name.strip("0123456789abcdef")
@@ -167,7 +167,7 @@ def test_the_id_of_a_kafka_client_names_a_file_all_the_same(processes: tuple[Pro
     assert file.words[TIMEOUT] == 7
 
 
-def test_who_may_only_read_the_store_is_no_member(processes: tuple[Process, Process]) -> None:
+def test_read_only_user_cannot_be_a_member(processes: tuple[Process, Process]) -> None:
     files = MemberFiles(processes[0].fd, None)
     assert files.names() == set()
     assert files.find("0123456789abcde") is None

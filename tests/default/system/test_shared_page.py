@@ -15,7 +15,7 @@ def pages(tmp_path: Path) -> tuple[SharedPage, SharedPage]:
     return SharedPage(tmp_path), SharedPage(tmp_path)
 
 
-def test_one_page_is_seen_through_the_other(pages: tuple[SharedPage, SharedPage], tmp_path: Path) -> None:
+def test_writes_are_visible_through_another_map(pages: tuple[SharedPage, SharedPage], tmp_path: Path) -> None:
     one, other = pages
     assert (tmp_path / "page").stat().st_size == SIZE
     one.arm(16)
@@ -27,7 +27,7 @@ def test_one_page_is_seen_through_the_other(pages: tuple[SharedPage, SharedPage]
     assert other.flushed() == (2**64 - 1, 2, 42)
 
 
-def test_a_flush_is_due_until_it_is_over(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_flush_due_time_is_cleared_when_the_flush_ends(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     one.set_flushed(7, 0)
     one.set_flush_due(2**63)
@@ -41,7 +41,7 @@ def test_a_flush_is_due_until_it_is_over(pages: tuple[SharedPage, SharedPage]) -
 
 @pytest.mark.parametrize("flushes", range(4))
 @pytest.mark.parametrize("words", range(4))
-def test_a_kill_between_two_words_of_a_flush_leaves_the_one_before(
+def test_torn_flushed_position_falls_back_to_the_previous_one(
     pages: tuple[SharedPage, SharedPage], flushes: int, words: int
 ) -> None:
     one, other = pages
@@ -76,12 +76,12 @@ class Killed:
         self._words[number] = word
 
 
-def test_nonsense_is_no_flush(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_garbage_flushed_position_is_ignored(pages: tuple[SharedPage, SharedPage]) -> None:
     pages[0]._map[128:192] = random.Random(1).randbytes(64)
     assert pages[0].flush_state()[0] == pages[1].flushed().end == 0
 
 
-def test_what_the_index_knows_of_flushes_never_lowers_what_the_page_knows(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_index_never_lowers_the_flushed_position_of_the_page(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     one.set_flush_due(1)
     one.begin_flushed(Flushed(100, 3, 50))
@@ -91,7 +91,7 @@ def test_what_the_index_knows_of_flushes_never_lowers_what_the_page_knows(pages:
     assert other.flushed() == (200, 4, 60)
 
 
-def test_a_closed_page_knows_of_no_flush(tmp_path: Path) -> None:
+def test_closed_page_returns_zeros(tmp_path: Path) -> None:
     page = SharedPage(tmp_path)
     page.set_flushed(1, 0)
     page.close()
@@ -101,7 +101,7 @@ def test_a_closed_page_knows_of_no_flush(tmp_path: Path) -> None:
     assert page.flushed() == (0, 0, 0)
 
 
-def test_the_holder_of_each_lock_stands_in_its_own_place(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_each_lock_has_its_own_holder_slot(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     for number in range(len(locks.NAMES)):
         assert other.holder(number) == 0
@@ -111,7 +111,7 @@ def test_the_holder_of_each_lock_stands_in_its_own_place(pages: tuple[SharedPage
     assert not any(other.disarm(log_id) for log_id in range(256))
 
 
-def test_a_sleeper_is_found_once_and_by_its_log_only(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_disarm_finds_a_sleeper_once_and_only_for_its_log(pages: tuple[SharedPage, SharedPage]) -> None:
     page = pages[0]
     for log_id in (0, 16, 255):
         page.arm(log_id)
@@ -128,7 +128,7 @@ def test_any_log_has_a_byte(pages: tuple[SharedPage, SharedPage], log_id: int) -
     assert pages[1].disarm(log_id)
 
 
-def test_logs_that_share_a_byte_wake_too_many_and_never_too_few(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_slot_collisions_cause_only_spurious_wakeups(pages: tuple[SharedPage, SharedPage]) -> None:
     pages[0].arm(16)
     assert pages[0].disarm(16 + 256)
 
@@ -142,7 +142,7 @@ def test_without_a_directory_there_is_private_memory() -> None:
     assert page.holder(locks.WRITE) == os.getpid()
 
 
-def test_epochs_are_seen_through_the_other_page_and_disturb_nothing(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     assert len(one.epochs) == GROUPS
     one.epochs[0], one.epochs[GROUPS - 1] = 1, 2**64 - 1

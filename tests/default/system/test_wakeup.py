@@ -1,4 +1,4 @@
-"""Waiting for a log to grow, in one process: no wake-up is lost, and nothing is left lying about."""
+"""Waiting for a log to grow, in one process: no wake-up is lost, and no file is left."""
 
 import errno
 import sys
@@ -62,7 +62,7 @@ class Sleeper:
 
 
 @pytest.mark.real_time  # the manual clock ends a sleep without a notification
-def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notify_wakes_the_readers_of_that_log(wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", PATIENCE)
     sleepers = [Sleeper(wakeups[0], [16, 17]) for _ in range(3)]
     for sleeper in sleepers:
@@ -73,7 +73,7 @@ def test_a_poke_wakes_who_sleeps_on_that_log(wakeups: tuple[Wakeup, Wakeup], mon
 
 
 @pytest.mark.real_time  # the manual clock replaces the socket's timeout
-def test_a_lost_poke_costs_a_second_and_not_for_ever(
+def test_lost_notification_delays_by_at_most_a_second(
     wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 0.01)
@@ -82,16 +82,16 @@ def test_a_lost_poke_costs_a_second_and_not_for_ever(
     sleeper.join()
 
 
-def test_who_finds_something_does_not_sleep(wakeups: tuple[Wakeup, Wakeup]) -> None:
+def test_wait_returns_at_once_when_ready(wakeups: tuple[Wakeup, Wakeup]) -> None:
     assert wakeups[0].wait([16], lambda: True, Deadline(0))
 
 
-def test_the_time_allowed_runs_out(wakeups: tuple[Wakeup, Wakeup]) -> None:
+def test_wait_times_out(wakeups: tuple[Wakeup, Wakeup]) -> None:
     assert not wakeups[0].wait([16], lambda: False, Deadline(0))
     assert not wakeups[0].wait([16], lambda: False, Deadline(0.02))
 
 
-def test_a_poke_when_nobody_sleeps_is_no_harm(wakeups: tuple[Wakeup, Wakeup]) -> None:
+def test_notify_without_waiters_does_nothing(wakeups: tuple[Wakeup, Wakeup]) -> None:
     wakeups[0].notify([16])
     assert not wakeups[0].page.disarm(16)
 
@@ -111,7 +111,7 @@ class Between:
         self._armed[place] = value
 
 
-def test_who_arms_while_another_looks_in_vain_is_not_forgotten() -> None:
+def test_arming_during_a_disarm_is_not_lost() -> None:
     page = SharedPage(None)
     page.armed = Between(page.armed)  # type: ignore[assignment]
     assert not page.disarm(16)  # of nobody, so nobody is notified
@@ -138,7 +138,7 @@ def test_the_entry_of_a_killed_process_is_removed(
 
 @pytest.mark.needs("symlinks", "modes")
 @pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to, lambda new, old: old.rename(new)])
-def test_a_poke_writes_to_no_file_that_another_user_has_put_there(
+def test_notify_does_not_write_to_a_foreign_file(
     wakeups: tuple[Wakeup, Wakeup], tmp_path: Path, link: Callable[[Path, Path], None]
 ) -> None:
     [directory] = tmp_path.iterdir()
@@ -168,7 +168,7 @@ def test_an_entry_that_cannot_be_removed_is_no_error(
     wakeups[1].notify([16])
 
 
-def test_a_poke_without_a_descriptor_is_no_error(
+def test_notify_without_a_free_descriptor_is_no_error(
     wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_directory: int) -> list[str]:

@@ -6,11 +6,11 @@ from hypothesis import HealthCheck, given, settings
 from tests.kit import LONG_SECONDS
 from tests.system.faults.test_hostile_bytes import DECODERS, bounded, hostile
 
-FAULT_CLASS = "F10"
+FAULT_CLASS = "hostile input"
 
 
 @pytest.mark.parametrize("name", DECODERS)
-def test_more_bytes_of_any_kind(name: str) -> None:
+def test_more_arbitrary_bytes(name: str) -> None:
     @settings(max_examples=round(33 * LONG_SECONDS), deadline=None, suppress_health_check=list(HealthCheck))
     @given(hostile())
     def check(data: bytes) -> None:

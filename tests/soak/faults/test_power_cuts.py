@@ -9,25 +9,25 @@ import pytest
 
 from kafkalite.storage.journal import segment
 from tests.kit import LONG_SECONDS
-from tests.system.faults.outage import Judge, Scribe, cuts, record
+from tests.system.faults.outage import RecoveryChecker, ScenarioWriter, cuts, record
 from tests.system.faults.test_power_cuts import DURABILITIES, LAYOUTS, SMALL_SEGMENT, STORIES, cut_again, told, workshop
 
 __all__ = ["workshop"]  # fixtures
 
-FAULT_CLASS = "F2"
+FAULT_CLASS = "power cuts"
 ALL_KINDS = [(layout, durability) for layout in LAYOUTS for durability in DURABILITIES]
 
 
 @pytest.mark.parametrize(("layout", "durability"), ALL_KINDS)
 @pytest.mark.parametrize("story", STORIES)
 @pytest.mark.parametrize("size", [SMALL_SEGMENT, 512 * 1024])
-def test_every_story_in_every_kind_of_store_cut_by_many_fates(
+def test_every_scenario_survives_many_power_cuts(
     workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str, durability: str, size: int, seed: int
 ) -> None:
     """KAFKALITE_LONG_SECONDS says how many: all from 300 seconds on, a random part of them in less."""
     monkeypatch.setattr(segment, "FIRST_SIZE", size)
     recording = told(story, layout, durability, workshop)
-    judge = Judge(f"{story} {layout} {durability} {size}", workshop / "place")
+    judge = RecoveryChecker(f"{story} {layout} {durability} {size}", workshop / "place")
     draw = random.Random(seed)
     judge.judge_all(
         recording, (cut for cut in cuts(recording, seed, torn_fates=12) if 300 * draw.random() < LONG_SECONDS)
@@ -35,7 +35,7 @@ def test_every_story_in_every_kind_of_store_cut_by_many_fates(
     assert judge.complaints == []
 
 
-def test_random_stories_cut_at_random(workshop: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_random_scenarios_survive_random_power_cuts(workshop: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """KAFKALITE_LONG_SECONDS says for how long."""
     until, round_number = time.monotonic() + LONG_SECONDS, 0
     while time.monotonic() < until:
@@ -48,14 +48,14 @@ def test_random_stories_cut_at_random(workshop: Path, monkeypatch: pytest.Monkey
         recording = record(
             root / layout, root, lambda scribe, steps=steps: at_random(scribe, steps), durability=durability
         )
-        judge = Judge(f"round {round_number} {layout} {durability}", workshop / "place")
+        judge = RecoveryChecker(f"round {round_number} {layout} {durability}", workshop / "place")
         found = list(cuts(recording, seed + round_number, torn_fates=4))
         judge.judge_all(recording, found)
         cut_again(judge, recording, draw.choice(found), seed + round_number, depth=3)
         assert judge.complaints == [], f"round {round_number}"
 
 
-def at_random(scribe: Scribe, steps: list[int]) -> None:
+def at_random(scribe: ScenarioWriter, steps: list[int]) -> None:
     """A story that a list of numbers tells."""
     scribe.create_topic("t", 3)
     for step in steps:
@@ -65,7 +65,7 @@ def at_random(scribe: Scribe, steps: list[int]) -> None:
             scribe.create_topic(f"t{step}", 2)
 
 
-def one_step(scribe: Scribe, step: int, draw: random.Random) -> None:
+def one_step(scribe: ScenarioWriter, step: int, draw: random.Random) -> None:
     """One commit, or a flush, or a life's end."""
     name = draw.choice(sorted(scribe.topics))
     many = [draw.randbytes(draw.choice((5, 100, 900, 5000))) for _ in range(draw.randrange(1, 9))]

@@ -9,7 +9,7 @@ from tests.system.faults.test_settings_agree import LENGTH, WORLDS, World, first
 FAULT_CLASS: Final = "settings"
 
 
-def test_the_same_with_other_scripts(scratch: Path, seed: int) -> None:
+def test_settings_agree_on_more_scripts(scratch: Path, seed: int) -> None:
     """Longer ones, a new one for each setting."""
     for number, (name, world) in enumerate(WORLDS.items()):
         steps = script(seed + number, LENGTH + round(4 * LONG_SECONDS))

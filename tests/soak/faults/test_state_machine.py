@@ -11,11 +11,11 @@ from hypothesis.stateful import run_state_machine_as_test
 from tests.kit import LONG_SECONDS
 from tests.system.faults.test_state_machine import PLACES, QUIET, machine_of
 
-FAULT_CLASS: Final = "F1"
+FAULT_CLASS: Final = "process crashes"
 pytestmark = pytest.mark.usefixtures("scratch")
 
 
-def test_the_same_for_long(seed: int) -> None:
+def test_long_state_machine_run(seed: int) -> None:
     """Round after round, each with a seed of its own."""
     end = time.monotonic() + LONG_SECONDS
     rounds = 0

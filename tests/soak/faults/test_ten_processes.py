@@ -6,7 +6,7 @@ from typing import Final
 from tests.kit import LONG_SECONDS
 from tests.system.faults.test_ten_processes import create, hold
 
-FAULT_CLASS: Final = "F6"
+FAULT_CLASS: Final = "concurrency"
 
 
 def test_ten_processes_for_a_long_time(tmp_path: Path, seed: int) -> None:

@@ -9,6 +9,6 @@ from tests.kit import LONG_SECONDS
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("layout", ["file", "directory"])
-def test_the_same_for_long(layout: str, durability: str) -> None:
+def test_long_model_run(layout: str, durability: str) -> None:
     machine = type("Machine", (StoreMachine,), {"layout": layout, "durability": durability})
     _run(machine, settings(max_examples=round(3 * LONG_SECONDS), stateful_step_count=60))

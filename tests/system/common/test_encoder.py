@@ -36,9 +36,7 @@ for name, call in {
 
 
 # Once broken: found out only when the batch is sealed, it stays in the producer's queue and fails all after it.
-def test_a_header_that_is_not_utf8_is_refused_by_the_call_that_brought_it(
-    open_store: OpenStore, tmp_path: Path
-) -> None:
+def test_non_utf8_header_is_rejected_by_its_own_call(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")  # a child's affair: what is stuck in a producer is stuck for good
     with procs.python(LONE_SURROGATE, store.path) as child:
         said = dict(line.split() for line in child.succeed())

@@ -1,4 +1,4 @@
-"""A client of a store, in a process of its own: what it does next is drawn, what it asks and is told is noted.
+"""A client process that performs random operations, and records its requests and their results.
 
 `Client` is sound; the others are what a client would see of a store that breaks one promise each, for canaries. `live`
 is what a process of the crowd runs.

@@ -1,4 +1,4 @@
-"""What the fault suite shares: a folder in memory where there is one, and a background thread that waits."""
+"""Fixtures of the fault tests: an in-memory directory if available, and a manually driven background thread."""
 
 import shutil
 import tempfile

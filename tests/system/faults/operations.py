@@ -1,4 +1,4 @@
-"""What a store can be asked to do, one operation each: how the world is prepared, what is then done under faults.
+"""The operations that faults are injected into, each with its setup.
 
 `act` may be left at any step by a crash or by an error, and may be called again afterwards, faults or not.
 """

@@ -1,14 +1,14 @@
-"""Power cuts: a story is told to a store, and every moment of it is cut.
+"""Power cuts: a scenario runs on a store, and the power is cut at every moment of it.
 
 `Story` is the memory outside the store: the states that it went through, one for each commit; up to where it was
 promised (acknowledged under `commit`, before a finished flush or close otherwise); which commits had begun. What a
 store may hold after a cut is one of the states from the promised one to the last begun, and nothing else: each holds
 whole commits only, in order, with dense offsets.
 
-    Scribe        uses a store and writes the story
-    Recording     a machine's changes, and the story told meanwhile
-    cuts          the images of a recording: every moment, by every fate, with an index beside it
-    Judge         brings an image back, opens it, compares, goes on with it; counts in the ledger what it finds
+    ScenarioWriter    uses a store and writes the story
+    Recording         a machine's changes, and the story told meanwhile
+    cuts              the images of a recording: every moment, by every fate, with an index beside it
+    RecoveryChecker   restores an image, opens, compares and uses it; counts its findings in the ledger
 """
 
 import hashlib
@@ -105,7 +105,7 @@ class Story:
         return state in self._states or state in self._before
 
 
-class Scribe:
+class ScenarioWriter:
     """A store in use: each call is one commit, and becomes a part of the story."""
 
     def __init__(self, path: Path, story: Story, **settings: Any) -> None:
@@ -256,13 +256,13 @@ class Cut(NamedTuple):
         return digest.digest()
 
 
-def record(path: Path, root: Path, tell: Callable[[Scribe], None], **settings: Any) -> Recording:
+def record(path: Path, root: Path, tell: Callable[[ScenarioWriter], None], **settings: Any) -> Recording:
     """Tell a story to a new store."""
     root.mkdir(parents=True, exist_ok=True)
     machine = Machine(root, index=resolve(path).index)
     story = Story(machine)
     with machine:
-        scribe = Scribe(path, story, **settings)
+        scribe = ScenarioWriter(path, story, **settings)
         scribe.create()
         tell(scribe)
         scribe.abandon()
@@ -327,7 +327,7 @@ def is_sealed(image: Image, name: str) -> bool:
 # Judging
 
 
-class Judge:
+class RecoveryChecker:
     """Opens what cuts left, in a place of its own."""
 
     def __init__(self, operation: str, place: Path) -> None:
@@ -347,7 +347,7 @@ class Judge:
                 self.judge(recording, cut, boot)
 
     def judge(self, recording: Recording, cut: Cut, boot: int = 1, *, keeps_indexes: bool = False) -> Recording:
-        """Bring one image back and prove it; returns what was recorded of that, to be cut in turn."""
+        """Restore one image and verify it; returns what was recorded of that, to be cut in turn."""
         LEDGER.fault(self.operation, cut.moment, f"{cut.fate}, index {cut.index_kind}")
         self.judged += 1
         allowed = recording.story.allowed(cut.moment)
@@ -357,7 +357,7 @@ class Judge:
         again = Recording(machine, Story(machine, allowed), path, cut.image, recording.settings)
         with machine:
             put_beside(path, cut)
-            scribe = Scribe(path, again.story, **recording.settings)
+            scribe = ScenarioWriter(path, again.story, **recording.settings)
             try:
                 self._prove(scribe, again.story, allowed, recording.story)
             except (kafkalite.KafkaliteError, AssertionError, OSError) as error:
@@ -369,7 +369,7 @@ class Judge:
                 scribe.abandon()
         return again
 
-    def _prove(self, scribe: Scribe, again: Story, allowed: list[Topics | None], story: Story) -> None:
+    def _prove(self, scribe: ScenarioWriter, again: Story, allowed: list[Topics | None], story: Story) -> None:
         LEDGER.acknowledged(count(allowed[0]))
         try:
             found: Topics | None = scribe.open()
@@ -381,7 +381,7 @@ class Judge:
             scribe.create()
         else:
             again.seen(found)
-        go_on(scribe, opens_again=self.judged % 3 == 0)
+        continue_using(scribe, opens_again=self.judged % 3 == 0)
 
     def _count_wrong(self, found: Topics | None, allowed: list[Topics | None], story: Story) -> None:
         lacking = count(allowed[0]) - count(found)
@@ -404,7 +404,7 @@ class WrongError(Exception):
     """A store holds what it must not hold; counted already."""
 
 
-def go_on(scribe: Scribe, *, opens_again: bool) -> None:
+def continue_using(scribe: ScenarioWriter, *, opens_again: bool) -> None:
     """A recovered store has to be one like any other: appended to, checked, closed, opened again."""
     if "after" not in scribe.topics:
         scribe.create_topic("after", 2)

@@ -1,4 +1,4 @@
-"""F5, every single bit: detected when the record is read, with the place named, or harmless; never a wrong answer.
+"""Every bit flip is harmless, or is detected and located when the record is read.
 
 The journal of `small_store` is damaged one bit at a time, each bit, on a real file:
 
@@ -31,7 +31,7 @@ from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, LOGS, Answer, Image, Truth, derive
 
-FAULT_CLASS = "F5"
+FAULT_CLASS = "corruption"
 NAMED = r"topic .* partition \d, offsets \d+ to \d+: segment \d+, byte \d+"
 PLACE = r"segment \d+|byte \d+|0x[0-9a-f]+|superblock|offset"
 """What an error must name, one of them at least."""
@@ -141,7 +141,7 @@ def flips_without_index(truth: Truth, bits: Callable[[int], range], *, sealed: b
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
-def test_a_bit_of_the_journal_without_its_index(path: Path, killed: bool) -> None:
+def test_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     """One of each byte, another each time; every one of them takes the long run."""
     truth = small_store.make(path, killed=killed)
     assert derive(path) == truth.answer
@@ -156,7 +156,7 @@ def test_a_bit_of_the_journal_without_its_index(path: Path, killed: bool) -> Non
 
 @pytest.mark.full
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
-def test_every_bit_of_the_journal_without_its_index(path: Path, killed: bool) -> None:
+def test_every_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     truth = small_store.make(path, killed=killed)
     assert flips_without_index(truth, every_bit, sealed=not killed)["whole"] == 0
     check_end_to_end(truth)
@@ -191,7 +191,7 @@ def check_end_to_end(truth: Truth) -> None:
 
 
 @pytest.mark.full
-def test_a_bit_of_a_batch_that_the_index_names(path: Path) -> None:
+def test_bit_flip_in_an_indexed_batch(path: Path) -> None:
     """The batch hit raises when it is read; what lies before and behind it is read. Every bit in a directory."""
     truth = small_store.make(path)
     with kafkalite.connect(path) as store:

@@ -1,4 +1,4 @@
-"""Canaries: the code is broken on purpose, and the class of faults that is there to notice does notice.
+"""Canaries: a bug is injected on purpose, and the corresponding fault test must detect it.
 
 Each breakage is one that a careless change could make. It runs through the very sweep that the class runs, its figures
 kept apart from the run's; a sweep that passes over a broken store would be worth nothing.
@@ -188,7 +188,7 @@ def noticed(sweep: Callable[[], object]) -> str:
 
 
 @pytest.mark.parametrize(("breakage", "work", "durability", "kind"), BY_CRASHES, ids=name_of)
-def test_a_crash_shows_it(
+def test_crash_tests_detect_the_injected_bug(
     breakage: Break, work: str, durability: str, kind: Any, scratch: Path, tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(scratch, "directory", durability, tasks)
@@ -201,7 +201,7 @@ def test_a_crash_shows_it(
 
 
 @pytest.mark.parametrize(("breakage", "work", "durability", "kind"), BY_ERRORS, ids=name_of)
-def test_an_error_shows_it(
+def test_error_tests_detect_the_injected_bug(
     breakage: Break, work: str, durability: str, kind: Any, scratch: Path, tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(scratch, "directory", durability, tasks)
@@ -214,7 +214,7 @@ def test_an_error_shows_it(
 
 
 @pytest.mark.parametrize(("breakage", "damage"), BY_RECOVERY, ids=name_of)
-def test_a_recovery_shows_it(
+def test_recovery_tests_detect_the_injected_bug(
     breakage: Break, damage: str, scratch: Path, tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(scratch, "directory", "commit", tasks)

@@ -1,4 +1,4 @@
-"""F2 on the schedule: the power is cut after every change while records are scheduled and delivered."""
+"""The power is cut after every change while records are scheduled and delivered."""
 
 import random
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.kit.ledger import LEDGER
 from tests.kit.manual_clock import ManualClock
 from tests.kit.power import KEPT, LOST, Disk, Machine, scratch, torn
 
-FAULT_CLASS = "F2"
+FAULT_CLASS = "power cuts"
 COUNT = 8
 
 

@@ -1,4 +1,4 @@
-"""F4: the disk full under the index's map and under the journal, at many fill levels; a file cut before it is read.
+"""A full disk under the index and the journal, at many fill levels; a file truncated before it is read.
 
 A small tmpfs is mounted in a child process, in mounts of its own. For each number of bytes that are left free, a store
 that is open appends until it is refused, and a store that is closed is opened: an error that says so, or an answer;
@@ -21,7 +21,7 @@ from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import python
 from tests.kit.small_store import LAYOUTS
 
-FAULT_CLASS = "F4"
+FAULT_CLASS = "full disks"
 
 CHILD = """
 import os, subprocess, sys
@@ -148,7 +148,7 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
-def test_a_segment_cut_under_an_open_store_before_it_is_read(tmp_path: Path, name: str) -> None:
+def test_segment_truncated_under_an_open_store_before_a_read(tmp_path: Path, name: str) -> None:
     """The size is compared before each read: an error that names the segment, never SIGBUS; whole again, it is read."""
     path = tmp_path / name
     truth = small_store.make(path)

@@ -1,4 +1,4 @@
-"""The system says no, at each step of each operation, once and for ever (F3).
+"""A system call fails at each step of each operation, once or permanently.
 
 The caller is told by an error that says what happened; what was acknowledged stays; as soon as the fault is lifted the
 same engine works again, and what it then acknowledges rests on bytes that were written again after a failed flush. The
@@ -31,7 +31,7 @@ from tests.system.faults.operations import Work, change_durability
 from tests.system.faults.test_steps import each_case, each_layout, thinning
 from tests.system.faults.world import Tasks, World, is_clear
 
-FAULT_CLASS = "F3"
+FAULT_CLASS = "system errors"
 SAMPLED_FROM = 8
 """Up to here every step; beyond, the looks of a scan among them, further and further apart."""
 
@@ -81,18 +81,18 @@ def sweep(world: World, work: Work, kind: Kind, name: str) -> int:
         assert work.act is change_durability or not is_early(world)
         assert raised is None or is_clear(raised), (fault.struck, raised)
         assert kind.code or raised is None, f"a short write is not an error, and was one: {raised!r}"
-        go_on(world, work, dirt)
+        continue_using(world, work, dirt)
         if at % 2:
             world.close()
         else:
             world.crash()
-        world.prove()
+        world.verify_store()
         world.renew()
         count += 1
     return count
 
 
-def go_on(world: World, work: Work, dirt: Dirt) -> None:
+def continue_using(world: World, work: Work, dirt: Dirt) -> None:
     """The fault is lifted: the same engine, if there is one, does the work again, and everything is there."""
     with Injector(short(lasting=False), 0, dirt):
         work.act(world)
@@ -100,7 +100,7 @@ def go_on(world: World, work: Work, dirt: Dirt) -> None:
         world.ensure_open()
         world.store.flush()
         assert unsafe(world, dirt) == []
-    world.prove(check=False)
+    world.verify_store(check=False)
 
 
 def unsafe(world: World, dirt: Dirt) -> list[str]:

@@ -28,7 +28,7 @@ from tests.default.storage.kit import Killed, abandon, copied
 from tests.kit.ledger import LEDGER
 from tests.kit.manual_clock import until
 
-FAULT_CLASS = "F9"
+FAULT_CLASS = "group faults"
 COUNT: Final = 20
 CONFIRMED: Final = 4
 MOST_STEPS: Final = 200
@@ -231,7 +231,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
 
 
 @pytest.mark.parametrize("instance_id", [None, "a"])
-def test_the_next_member_removes_the_dead_of_another_life(
+def test_next_member_removes_dead_members_of_an_earlier_boot(
     tmp_path: Path, child: Callable[..., Child], instance_id: str | None
 ) -> None:
     path = tmp_path / "store"

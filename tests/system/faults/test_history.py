@@ -1,5 +1,5 @@
-"""The judge of histories, on histories made by hand: it passes what a serial store can say, and finds each thing it
-cannot. A test named `canary` breaks a sound history on purpose.
+"""The history checker, on handwritten histories: it accepts the serializable ones, and reports each anomaly.
+A test named `canary` breaks a valid history on purpose.
 
 In these histories time is 10, 20, 30 …, and a log is the list of its records; `A`, `B`, `C` are writes.
 """
@@ -16,7 +16,7 @@ from tests.kit.history import NEVER, Look, Name, Recorder, Write, load, log_name
 from tests.kit.ledger import LEDGER
 from tests.kit.serial import MAX_PROBLEMS, Verdict, judge
 
-FAULT_CLASS: Final = "F6"
+FAULT_CLASS: Final = "concurrency"
 L, M = "t/0", "t/1"
 
 Logs = Mapping[str, Sequence[Name]]
@@ -63,7 +63,7 @@ def sound(final: Logs, operations: Sequence[Write | Look]) -> Verdict:
 # What a serial store can say
 
 
-def test_a_sound_history_is_one() -> None:
+def test_valid_history_is_accepted() -> None:
     reads = [
         look(41, 45, seen={L: (0, SOUND[L])}, ends={L: 3}),
         look(61, 65, seen={M: (1, SOUND[M][1:])}, ends={M: 3, L: 3}),
@@ -73,41 +73,41 @@ def test_a_sound_history_is_one() -> None:
     assert (verdict.looks, verdict.seen, verdict.unknown, verdict.refused) == (2, 5, 0, 0)
 
 
-def test_an_empty_history_is_sound() -> None:
+def test_empty_history_is_accepted() -> None:
     sound({L: []}, [])
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_what_was_not_answered_may_be_there_or_not(is_there: bool) -> None:
+def test_unacknowledged_write_may_be_present_or_absent(is_there: bool) -> None:
     cut_short = replace(A, outcome="unknown", ended=NEVER, ranges=())
     verdict = sound({L: names(A) if is_there else []}, [cut_short])
     assert verdict.unknown == 1
 
 
-def test_what_was_not_answered_may_come_to_light_late() -> None:
+def test_unacknowledged_write_may_appear_late() -> None:
     """A killed process's commit, not yet flushed, is published by somebody else, long after."""
     cut_short = write(9, 10, NEVER, (L, 1, 2), outcome="unknown")
     reads = [look(70, 75, ends={L: 1}), look(80, 85, ends={L: 2})]
     sound({L: [*names(A), *names(cut_short)]}, [A, cut_short, *reads])
 
 
-def test_writes_at_the_same_time_may_lie_in_any_order() -> None:
+def test_concurrent_writes_may_have_any_order() -> None:
     one, other = write(1, 10, 30, (L, 1, 2)), write(2, 20, 40, (L, 0, 1))
     sound({L: [*names(other), *names(one)]}, [one, other])
 
 
-def test_a_look_during_a_commit_may_see_it_or_not() -> None:
+def test_read_during_a_commit_may_see_it_or_not() -> None:
     for ends in ({L: 1, M: 0}, {L: 3, M: 2}):
         sound(SOUND, [*WRITES, look(32, 38, ends=ends)])
 
 
-def test_records_that_are_no_commit_may_have_others_between_them() -> None:
+def test_non_atomic_records_may_be_interleaved() -> None:
     many = write(1, 10, 40, (L, 0, 3), parts=2, is_atomic=False)
     between = write(2, 20, 30, (L, 1, 2))
     sound({L: [(1, 1, 0), (1, 2, 0), (1, 1, 1)]}, [many, between])
 
 
-def test_a_conditional_append_may_meet_its_end_or_be_told_of_another() -> None:
+def test_conditional_append_may_succeed_or_conflict() -> None:
     met = write(4, 70, 80, (L, 3, 4), expected=(L, 3))
     refused = Write(1, 5, 1, 70, 75, outcome="refused", expected=(L, 2), actual=3)
     too_late = Write(1, 6, 1, 70, 90, outcome="refused", expected=(L, 3), actual=4)
@@ -127,7 +127,7 @@ def test_canary_a_record_that_was_read_and_is_gone() -> None:
     found({L: SOUND[L], M: B_M}, [A, B, cut_short, seen], "lost", "record (1, 3, 0) was seen by look 61 of client 2")
 
 
-def test_canary_an_end_that_is_gone() -> None:
+def test_canary_a_lost_end_offset() -> None:
     found(SOUND, [*WRITES, look(61, 65, ends={M: 4})], "lost", "t/1 ends at 4, and it has 3")
 
 
@@ -175,7 +175,7 @@ def test_canary_half_of_a_commit_in_one_log() -> None:
     found(SOUND, [*WRITES, look(32, 38, ends={L: 2})], "torn", "t/0 ends at 2")
 
 
-def test_canary_what_comes_before_a_seen_commit_is_not_seen() -> None:
+def test_canary_a_missing_predecessor_of_a_visible_commit() -> None:
     """Through a log that the two looks do not share: A, then B in two logs, then C in the second."""
     reads = [look(61, 62, seen={M: (2, names(C))}), look(63, 64, ends={L: 0})]
     unacknowledged = [replace(one, outcome="unknown", ended=NEVER) for one in WRITES]
@@ -203,13 +203,13 @@ def test_canary_an_acknowledged_record_that_a_later_reader_does_not_see() -> Non
     found(SOUND, [*WRITES, look(21, 25, ends={L: 0})], "wrong", "t/0 ends at 0, after somebody was told of 1")
 
 
-def test_canary_an_end_that_goes_back() -> None:
+def test_canary_a_decreasing_end_offset() -> None:
     reads = [look(32, 34, ends={L: 3}), look(35, 36, client=3, ends={L: 1})]
     found(SOUND, [*WRITES, *reads], "wrong", "look 35 of client 3: t/0 ends at 1, after somebody was told of 3")
 
 
 @pytest.mark.parametrize(("start", "seen"), [(0, SOUND[L]), (2, SOUND[L][2:])])
-def test_canary_a_reader_that_goes_back_or_leaves_out(start: int, seen: Sequence[Name]) -> None:
+def test_canary_a_reader_that_rewinds_or_skips(start: int, seen: Sequence[Name]) -> None:
     reads = [
         look(61, 62, reader="r", seen={L: (0, names(A))}),
         look(63, 64, reader="r", seen={L: (start, seen)}),
@@ -217,7 +217,7 @@ def test_canary_a_reader_that_goes_back_or_leaves_out(start: int, seen: Sequence
     found(SOUND, [*WRITES, *reads], "wrong", f"reader r of t/0 was at 1 and got {start}")
 
 
-def test_two_readers_do_not_go_on_where_the_other_was() -> None:
+def test_readers_have_independent_positions() -> None:
     reads = [look(61, 62, reader=name, seen={L: (0, names(A))}) for name in ("r", "s")]
     sound(SOUND, [*WRITES, *reads])
 
@@ -259,7 +259,7 @@ def test_canary_an_append_refused_for_an_end_in_the_middle_of_a_commit() -> None
     found(SOUND, [*WRITES, refused], "torn", "in the middle of a commit")
 
 
-def test_canary_an_append_behind_an_end_that_somebody_was_refused_for() -> None:
+def test_canary_an_append_that_contradicts_a_reported_conflict() -> None:
     refused = Write(1, 4, 1, 32, 33, outcome="refused", expected=(L, 0), actual=3)
     slow = replace(B, outcome="unknown", ended=NEVER)
     early = write(5, 34, 39, (M, 0, 1))
@@ -288,7 +288,7 @@ def test_canary_a_value_that_was_altered(bad: bytes | None) -> None:
         name_of(bad)
 
 
-def test_what_was_recorded_is_loaded(tmp_path: Path) -> None:
+def test_recorded_history_is_loaded(tmp_path: Path) -> None:
     path = tmp_path / "history"
     with Recorder(path, 7) as recorder:
         first = recorder.writes(2, expected=(L, 5))
@@ -315,7 +315,7 @@ def test_what_was_recorded_is_loaded(tmp_path: Path) -> None:
     assert cut_short == Write(7, 5, 1, cut_short.began, NEVER, True, "unknown", [])
 
 
-def test_a_line_that_was_cut_short_was_not_written(tmp_path: Path) -> None:
+def test_truncated_line_is_ignored(tmp_path: Path) -> None:
     path = tmp_path / "history"
     with Recorder(path, 7) as recorder:
         recorder.acknowledged(recorder.writes(1), [(L, 0, 1)])
@@ -350,7 +350,7 @@ def logs_of(path: Path) -> dict[str, list[Name]]:
         return {log_name("t", part): [name_of(record.value) for record in topic.read(part)] for part in (0, 1)}
 
 
-def test_a_real_history_is_sound(tmp_path: Path) -> None:
+def test_real_history_is_accepted(tmp_path: Path) -> None:
     recorded(tmp_path / "store", tmp_path / "history")
     verdict = judge(logs_of(tmp_path / "store"), load(tmp_path / "history"))
     assert verdict.ok, str(verdict)
@@ -358,7 +358,7 @@ def test_a_real_history_is_sound(tmp_path: Path) -> None:
     LEDGER.acknowledged(verdict.acknowledged)
 
 
-def test_canary_a_store_put_back_to_an_earlier_day(tmp_path: Path) -> None:
+def test_canary_a_store_rolled_back_to_an_earlier_state(tmp_path: Path) -> None:
     """The store is sound in itself, and a copy of it from before the last commits: only the history knows."""
     recorded(tmp_path / "earlier", tmp_path / "first")
     verdict = judge(logs_of(tmp_path / "earlier"), load(tmp_path / "first"))

@@ -1,4 +1,4 @@
-"""F10, hostile bytes: whatever a decoder or a file is given, an error from the table, in bounded memory and time.
+"""Hostile input to decoders and files raises a kafkalite error, in bounded memory and time.
 
 Arbitrary bytes, valid bytes with some changed, claims of absurd lengths and counts, nesting without end, and compressed
 payloads that say they are, or are, far larger than they look. The examples are the same in each run; the soak tier
@@ -37,7 +37,7 @@ from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS
 
-FAULT_CLASS = "F10"
+FAULT_CLASS = "hostile input"
 MIB = 1 << 20
 QUICK = settings(derandomize=True, max_examples=120, database=None, suppress_health_check=list(HealthCheck))
 DEEP = b"\x91" * 100_000 + b"\xc0"
@@ -194,7 +194,7 @@ def bounded(name: str, data: bytes, most: int = 16 * MIB) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("name", DECODERS)
-def test_bytes_of_any_kind(name: str) -> None:
+def test_arbitrary_bytes(name: str) -> None:
     @QUICK
     @given(hostile())
     def check(data: bytes) -> None:
@@ -204,7 +204,7 @@ def test_bytes_of_any_kind(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", DECODERS)
-def test_every_seed_as_it_is(name: str) -> None:
+def test_unmodified_seeds(name: str) -> None:
     for data in SEEDS:
         bounded(name, data)
 
@@ -223,7 +223,7 @@ def test_every_seed_as_it_is(name: str) -> None:
     ],
     ids=lambda data: str(len(data)),
 )
-def test_a_payload_that_says_it_is_larger_than_it_can_be(data: bytes, why: str) -> None:
+def test_payload_with_an_overstated_size(data: bytes, why: str) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(CorruptRecordError, match=why):
@@ -234,7 +234,7 @@ def test_a_payload_that_says_it_is_larger_than_it_can_be(data: bytes, why: str) 
     LEDGER.fault("decompress", len(data), why)
 
 
-def test_a_small_frame_that_grows_hugely_is_bounded_by_what_it_says() -> None:
+def test_decompression_bomb_is_bounded_by_its_declared_size() -> None:
     """64 MiB of zeros are 2 KiB of zstd: legal, no more than said is allocated, and as columns they are refused."""
     bomb = zstd(64 * MIB)
     assert len(bomb) < 10_000
@@ -277,7 +277,7 @@ def test_a_frame_longer_than_its_segment(length: int) -> None:
     [DEEP, b"\x81\xa1a" * 50_000 + b"\xc0", b"[" * 100_000, b'{"a":' * 100_000],
     ids=["msgpack lists", "msgpack maps", "JSON lists", "JSON maps"],
 )
-def test_nesting_without_end(data: bytes) -> None:
+def test_unbounded_nesting(data: bytes) -> None:
     for name, decode in DECODERS.items():
         with suppress(KafkaliteError):
             decode(data)
@@ -363,7 +363,7 @@ def read_first(store: kafkalite.Store) -> str:
 # Canaries
 
 
-def test_canary_a_decoder_that_raises_what_is_in_no_table(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_canary_a_decoder_that_raises_an_undocumented_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def raw(data: bytes) -> object:
         return msgpack.unpackb(data)
 
@@ -372,7 +372,7 @@ def test_canary_a_decoder_that_raises_what_is_in_no_table(monkeypatch: pytest.Mo
         bounded("raw", b"\xff\xfe")
 
 
-def test_canary_a_decoder_that_believes_a_length(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_canary_a_decoder_that_trusts_a_length(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(DECODERS, "credulous", lambda data: bytearray(int.from_bytes(data[:4])))
     with LEDGER.apart(), pytest.raises(AssertionError, match="bytes for"):
         bounded("credulous", b"\x10\0\0\0")

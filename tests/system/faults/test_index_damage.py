@@ -1,4 +1,4 @@
-"""F5, the index: 200 random damages of each kind of store; right answers or a rebuild, never a dead process.
+"""Random index corruption gives correct results or a rebuild, and never crashes the process.
 
 The index is derived, so there is nothing to lose in it; but LMDB has no checksums, and follows page numbers wherever
 they lead. Each damage is done to a closed store, in a forked child that then opens it, reads all of it, appends and
@@ -19,7 +19,7 @@ from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, files_of
 
-FAULT_CLASS = "F5"
+FAULT_CLASS = "corruption"
 DAMAGES = 200
 PAGE = damage.PAGE
 
@@ -113,7 +113,7 @@ def test_more_damages_of_the_index(path: Path, tmp_path: Path, seed: int) -> Non
     assert harmed(truth, tmp_path / "vault", seed, 5 * DAMAGES) == []
 
 
-def test_an_index_of_another_time(path: Path, tmp_path: Path) -> None:
+def test_stale_index(path: Path, tmp_path: Path) -> None:
     """An older index of the same store, written over the newer one, so that even the inode is right."""
     truth = small_store.make(path)
     index = resolve(path).index
@@ -137,7 +137,7 @@ def test_an_index_of_another_store(path: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"x", bytes(PAGE), bytes(32 * PAGE), b"text " * 10_000], ids=len)
-def test_an_index_that_is_none(path: Path, data: bytes) -> None:
+def test_invalid_index_file(path: Path, data: bytes) -> None:
     truth = small_store.make(path)
     put(resolve(path).index, data)
     assert forked(lambda: use(truth)) == "right"
@@ -151,7 +151,7 @@ def put(file: Path, data: bytes) -> None:
         stream.truncate()
 
 
-def test_canary_an_index_trusted_unseen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_canary_an_unverified_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Opened as it is, a damaged index kills, or lies."""
     truth = small_store.make(tmp_path / "s")
     monkeypatch.setattr(opening, "is_trusted", lambda *_: True)

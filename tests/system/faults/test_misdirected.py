@@ -1,4 +1,4 @@
-"""F5, whole blocks: duplicated, misdirected, zeroed, torn, of 512 bytes and of 4 KiB, in segments and the single file.
+"""Duplicated, misdirected, zeroed and torn blocks of 512 bytes and 4 KiB, in both layouts.
 
 Every pair of blocks of the journal is tried, without the index, where the end has to be found, and where a seal names
 it; some of them with the index, from end to end. A frame's chain covers its position, so a whole valid frame in another
@@ -26,7 +26,7 @@ from tests.kit.damage import PAGE, SECTOR, Damage
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, LOGS, Image, Truth, derive
 
-FAULT_CLASS = "F5"
+FAULT_CLASS = "corruption"
 
 Harm = tuple[str, Callable[[], Damage], list[int]]
 """What it is called, what does it, and the blocks whose bytes change."""

@@ -1,4 +1,4 @@
-"""F2: the power is cut after every change that a store makes to its disk; F11: and again while it recovers.
+"""The power is cut after every change that a store makes to its disk, and again during recovery.
 
 Each story is told in both layouts and at each durability; each of its moments is cut by several fates, with an index
 beside it that is absent, stale, as at the cut, mixed of several moments, or garbage. What is promised must be there,
@@ -30,9 +30,9 @@ from kafkalite.system.shared_page import SharedPage
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Change, Disk, Image, Machine, scratch, torn
 from tests.system.faults import outage
-from tests.system.faults.outage import Cut, Judge, Recording, Scribe, cuts, record
+from tests.system.faults.outage import Cut, Recording, RecoveryChecker, ScenarioWriter, cuts, record
 
-FAULT_CLASS = "F2"
+FAULT_CLASS = "power cuts"
 LAYOUTS = ("s.klite", "s")
 DURABILITIES = ("commit", "interval", "none")
 KINDS = [("s.klite", "commit"), ("s", "commit"), ("s", "interval"), ("s.klite", "none")]
@@ -55,7 +55,7 @@ def workshop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 # The stories
 
 
-def appends(scribe: Scribe) -> None:
+def appends(scribe: ScenarioWriter) -> None:
     """Single records, of sizes around the sectors', nulls among them."""
     scribe.create_topic("t", 2)
     for number, size in enumerate((0, 1, 300, 511, 700, 4096)):
@@ -65,7 +65,7 @@ def appends(scribe: Scribe) -> None:
     scribe.append("t", 0, b"last")
 
 
-def commits(scribe: Scribe) -> None:
+def commits(scribe: ScenarioWriter) -> None:
     """Commits over three partitions, within a sector and over many."""
     scribe.create_topic("t", 3)
     for number, size in enumerate((10, 150, 600, 20)):
@@ -74,7 +74,7 @@ def commits(scribe: Scribe) -> None:
             scribe.flush()
 
 
-def rolls(scribe: Scribe) -> None:
+def rolls(scribe: ScenarioWriter) -> None:
     """Through four segments, with commits that end just before a segment does and such that do not fit."""
     scribe.create_topic("t", 2)
     for number in range(9):
@@ -83,7 +83,7 @@ def rolls(scribe: Scribe) -> None:
             scribe.flush()
 
 
-def topics(scribe: Scribe) -> None:
+def topics(scribe: ScenarioWriter) -> None:
     """Topics made, altered, deleted, made again under the same name."""
     scribe.create_topic("t", 1)
     scribe.append("t", 0, b"first")
@@ -96,7 +96,7 @@ def topics(scribe: Scribe) -> None:
     scribe.append("t", 1, b"second")
 
 
-def sessions(scribe: Scribe) -> None:
+def sessions(scribe: ScenarioWriter) -> None:
     """Closed and opened again; the next life begins with what was sealed."""
     scribe.create_topic("t", 2)
     for life in range(3):
@@ -108,7 +108,7 @@ def sessions(scribe: Scribe) -> None:
     scribe.close()
 
 
-def settings(scribe: Scribe) -> None:
+def settings(scribe: ScenarioWriter) -> None:
     """The durability is another one from some commit on."""
     scribe.create_topic("t", 1)
     for durability in ("none", "commit", "interval", "commit"):
@@ -117,7 +117,7 @@ def settings(scribe: Scribe) -> None:
         scribe.append("t", 0, b"after %s" % durability.encode())
 
 
-def cleaning(scribe: Scribe) -> None:
+def cleaning(scribe: ScenarioWriter) -> None:
     """Segments freed between others and from the first one on, twice; what is left is appended to."""
     scribe.create_topic("kept", 2)
     for life in range(2):
@@ -131,7 +131,7 @@ def cleaning(scribe: Scribe) -> None:
     scribe.append("kept", 1, b"last")
 
 
-def checkpoints(scribe: Scribe) -> None:
+def checkpoints(scribe: ScenarioWriter) -> None:
     """Two checkpoints. Behind them come new segments and topics, and what lies before and behind them is freed."""
     scribe.create_topic("kept", 2)
     for life in range(2):
@@ -146,7 +146,7 @@ def checkpoints(scribe: Scribe) -> None:
     scribe.append("kept", 1, b"last")
 
 
-def compaction(scribe: Scribe) -> None:
+def compaction(scribe: ScenarioWriter) -> None:
     """A compacted topic, whose copies replace copies, beside one whose last record is moved."""
     scribe.create_topic("compacted", 2)
     scribe.create_topic("kept", 1)
@@ -160,7 +160,7 @@ def compaction(scribe: Scribe) -> None:
         scribe.clean()
 
 
-STORIES: dict[str, Callable[[Scribe], None]] = {
+STORIES: dict[str, Callable[[ScenarioWriter], None]] = {
     "append": appends, "commit": commits, "roll": rolls, "topics": topics, "close and open": sessions,
     "durability": settings, "cleaning": cleaning, "checkpoints": checkpoints, "compaction": compaction,
 }  # fmt: skip
@@ -179,11 +179,11 @@ def seed_of(*parts: object) -> int:
 @pytest.mark.matrix
 @pytest.mark.parametrize(("layout", "durability"), KINDS)
 @pytest.mark.parametrize("story", STORIES)
-def test_a_cut_after_any_change_keeps_what_was_promised(
+def test_power_cut_after_any_change_keeps_acknowledged_records(
     workshop: Path, story: str, layout: str, durability: str
 ) -> None:
     recording = told(story, layout, durability, workshop)
-    judge = Judge(f"{story} {layout} {durability}", workshop / "place")
+    judge = RecoveryChecker(f"{story} {layout} {durability}", workshop / "place")
     torn_fates = 2 if durability == "commit" else 4  # more is waiting to be flushed
     judge.judge_all(recording, cuts(recording, seed_of(story, layout, durability), torn_fates))
     assert judge.complaints == []
@@ -192,20 +192,20 @@ def test_a_cut_after_any_change_keeps_what_was_promised(
 
 @pytest.mark.full
 @pytest.mark.parametrize("layout", ["a/b/c/s.klite", "a/b/s"])
-def test_a_cut_while_a_store_is_made_in_directories_that_are_new_as_well(workshop: Path, layout: str) -> None:
+def test_power_cut_during_creation_in_new_directories(workshop: Path, layout: str) -> None:
     """Each of them is a name that has to be on the disk."""
     recording = told("topics", layout, "commit", workshop)
-    judge = Judge(f"creation {layout}", workshop / "place")
+    judge = RecoveryChecker(f"creation {layout}", workshop / "place")
     judge.judge_all(recording, cuts(recording, seed_of(layout), torn_fates=8))
     assert judge.complaints == []
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_creation_that_was_cut_is_begun_again(workshop: Path, layout: str) -> None:
+def test_creation_restarts_after_a_power_cut(workshop: Path, layout: str) -> None:
     """Also where its one write of the superblock was torn, and where some names are there and others not."""
     recording = told("durability", layout, "commit", workshop)
     made = recording.story.moment_of(1)
-    judge = Judge(f"creation {layout}", workshop / "place")
+    judge = RecoveryChecker(f"creation {layout}", workshop / "place")
     found = cuts(recording, seed_of(layout, "creation"), torn_fates=24)
     judge.judge_all(recording, (cut for cut in found if cut.moment <= made))
     assert judge.complaints == []
@@ -219,9 +219,7 @@ THREADS, EACH = 4, 10
 
 @pytest.mark.full
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_commit_that_rode_on_the_flush_of_another_survives_as_well(
-    workshop: Path, monkeypatch: pytest.MonkeyPatch, layout: str
-) -> None:
+def test_commit_that_shared_a_flush_survives(workshop: Path, monkeypatch: pytest.MonkeyPatch, layout: str) -> None:
     """A flush covers what was written before it began, not what came while it lasted."""
     flush = disk.flush
     monkeypatch.setattr(disk, "flush", lambda fd: (time.sleep(0.002), flush(fd)))
@@ -245,7 +243,7 @@ def test_a_commit_that_rode_on_the_flush_of_another_survives_as_well(
             if moment >= made:
                 promised = [sum(at <= moment for at in mine) for mine in acknowledged]
                 LEDGER.fault(f"shared flushes {layout}", moment, fate.name)
-                hold_to(promised, found.cut(fate), workshop / "place", layout)
+                assert_acknowledged_survive(promised, found.cut(fate), workshop / "place", layout)
 
 
 def at_return(machine: Machine, topic: kafkalite.Topic[bytes, bytes | None], partition: int, number: int) -> int:
@@ -254,7 +252,7 @@ def at_return(machine: Machine, topic: kafkalite.Topic[bytes, bytes | None], par
     return len(machine.changes)
 
 
-def hold_to(promised: list[int], image: Image, place: Path, layout: str) -> None:
+def assert_acknowledged_survive(promised: list[int], image: Image, place: Path, layout: str) -> None:
     """Each partition has at least what was promised, in order."""
     LEDGER.acknowledged(sum(promised))
     with Machine(place, image, boot=1), kafkalite.connect(place / layout, create=False) as store:
@@ -267,9 +265,7 @@ def hold_to(promised: list[int], image: Image, place: Path, layout: str) -> None
         assert store.check().ok
 
 
-def test_canary_a_flush_that_is_thought_to_cover_what_came_while_it_lasted(
-    workshop: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader that raises `durable` to where the tail is when the flush is over: records are lost, or a later frame
     bears witness to bytes that never were on the disk.
     """
@@ -286,13 +282,13 @@ def test_canary_a_flush_that_is_thought_to_cover_what_came_while_it_lasted(
     monkeypatch.setattr(Flusher, "_flush", seen)
     monkeypatch.setattr(SharedPage, "set_flushed", rash)
     with LEDGER.apart(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
-        test_a_commit_that_rode_on_the_flush_of_another_survives_as_well(workshop, monkeypatch, "s")
+        test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
 
 # Faults during recovery from faults
 
 
-def cut_again(judge: Judge, recording: Recording, first: Cut, seed: int, depth: int) -> None:
+def cut_again(judge: RecoveryChecker, recording: Recording, first: Cut, seed: int, depth: int) -> None:
     """Cut what a recovery does, at every change; once more from a cut in the middle of it, `depth` times in all."""
     again = judge.judge(recording, first, depth, keeps_indexes=True)
     second = list(cuts(again, seed, torn_fates=1))
@@ -307,24 +303,24 @@ def cut_again(judge: Judge, recording: Recording, first: Cut, seed: int, depth: 
 def test_a_second_cut_during_recovery_loses_nothing_either(
     workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str
 ) -> None:
-    monkeypatch.setattr(LEDGER, "fault_class", "F11")
+    monkeypatch.setattr(LEDGER, "fault_class", "recovery faults")
     for durability in ("commit", "none"):
         recording = told(story, layout, durability, workshop)
         seed = seed_of(story, layout, durability, "again")
         cut = random.Random(seed).choice(list(cuts(recording, seed)))
-        judge = Judge(f"recovery of {story} {layout} {durability}", workshop / "place")
+        judge = RecoveryChecker(f"recovery of {story} {layout} {durability}", workshop / "place")
         cut_again(judge, recording, cut, seed, depth=2)
         assert judge.complaints == []
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_cut_after_cut_after_cut(workshop: Path, layout: str) -> None:
+def test_repeated_power_cuts(workshop: Path, layout: str) -> None:
     """Ten lives, each of which ends in a power cut: what any of them promised is there in the last."""
-    LEDGER.fault_class = "F11"
+    LEDGER.fault_class = "recovery faults"
     recording = told("commit", layout, "commit", workshop)
     draw = random.Random(seed_of(layout))
     for life in range(10):
-        judge = Judge(f"life {life} {layout}", workshop / "place")
+        judge = RecoveryChecker(f"life {life} {layout}", workshop / "place")
         cut = draw.choice([one for one in cuts(recording, life) if one.moment > len(recording.machine.changes) // 2])
         recording = judge.judge(recording, cut, boot=life + 2, keeps_indexes=True)
         assert judge.complaints == []
@@ -366,7 +362,7 @@ def is_refused(recording: Recording, cut: Cut, place: Path) -> bool:
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_a_write_that_the_disk_dropped_is_noticed_when_a_later_commit_witnesses_it(workshop: Path, layout: str) -> None:
+def test_dropped_write_is_detected_through_a_later_commit(workshop: Path, layout: str) -> None:
     """All but the last, as docs/durability.md says under "what is not noticed"."""
     recording = told("append", layout, "commit", workshop)
     writes = frame_writes(recording)
@@ -387,7 +383,7 @@ def test_a_closed_store_notices_every_write_that_the_disk_dropped(workshop: Path
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_no_reader_sees_what_a_cut_could_take(workshop: Path, monkeypatch: pytest.MonkeyPatch, layout: str) -> None:
+def test_readers_see_only_durable_records(workshop: Path, monkeypatch: pytest.MonkeyPatch, layout: str) -> None:
     """With durability "commit": looked at before every flush, and after it."""
     seen: list[tuple[int, int]] = []
 
@@ -413,7 +409,7 @@ def test_no_reader_sees_what_a_cut_could_take(workshop: Path, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("layout", LAYOUTS)
-def test_offsets_that_are_given_out_again_have_a_higher_leader_epoch(workshop: Path, layout: str) -> None:
+def test_reused_offsets_have_a_higher_leader_epoch(workshop: Path, layout: str) -> None:
     """In a store of durability "none", whose readers had seen what the cut took."""
     root = workshop / "machine"
     recording = record(root / layout, root, commits, durability="none")
@@ -441,7 +437,7 @@ def judged(
 ) -> tuple[int, int, int]:
     """Lost, torn and wrong, counted apart from the run's."""
     with LEDGER.apart() as mine:
-        judge = Judge("canary", workshop / "place")
+        judge = RecoveryChecker("canary", workshop / "place")
         judge.judge_all(recording, cuts(recording, 1, torn_fates, lies))
         results = mine.results
         assert bool(judge.complaints) == any(results[name] for name in ("lost", "torn", "wrong"))
@@ -456,7 +452,7 @@ def test_canary_a_disk_that_lies_about_every_flush_loses_records(workshop: Path,
     assert lost > 0
 
 
-def test_canary_a_disk_that_forgets_names_loses_the_store(workshop: Path) -> None:
+def test_canary_a_disk_that_loses_directory_entries_loses_the_store(workshop: Path) -> None:
     recording = told("commit", "s", "commit", workshop)
     lost, _, _ = judged(recording, workshop, lambda change: change.kind == "flush directory")
     assert lost > 0
@@ -477,7 +473,7 @@ def test_canary_each_directory_above_the_store_needs_its_flush(workshop: Path) -
 
 
 @pytest.mark.full
-def test_canary_one_flush_left_out_is_enough(workshop: Path) -> None:
+def test_canary_one_omitted_flush_is_detected(workshop: Path) -> None:
     """The last one of a run: nobody comes after it to witness or to mend."""
     recording = told("append", "s", "commit", workshop)
     last = [change for change in recording.machine.changes if change.kind == "flush"][-1]
@@ -493,7 +489,7 @@ def test_canary_an_engine_that_does_not_flush_its_commits(workshop: Path, monkey
 
 
 @pytest.mark.full
-def test_canary_a_segment_whose_space_goes_before_it_is_marked(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_canary_a_segment_freed_before_it_is_marked(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Journal, "write_mark", lambda *_: None)
     recording = told("cleaning", "s.klite", "commit", workshop)
     assert sum(judged(recording, workshop)) > 0
@@ -532,7 +528,7 @@ def test_canary_a_new_era_that_is_not_flushed_before_the_old_is_cut(
 
     monkeypatch.setattr(recovery, "_begin_era", careless)
     with LEDGER.apart():
-        judge = Judge("canary", workshop / "place")
+        judge = RecoveryChecker("canary", workshop / "place")
         first = [cut for cut in cuts(recording, 1) if cut.fate == KEPT.name][-1]
         again = judge.judge(recording, first, keeps_indexes=True)
         judge.judge_all(again, cuts(again, 1), boot=2)

@@ -1,4 +1,4 @@
-"""F2 on the demo: the power is cut at every write while a month of flights goes in, and recovery is right each time.
+"""The power is cut at every write while the demo ingests a month of flights; recovery must be correct.
 
 The run is that of `examples.flights`: its store, its topic, its `ingest`, real segment sizes. What a
 recovered store may hold is told by the whole run's journal: what there was after some commit of it, in all
@@ -25,7 +25,7 @@ from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Disk, Machine, scratch, torn
 from tests.system.faults.outage import INDEXES, Cut, index_beside, is_sealed, put_beside
 
-FAULT_CLASS = "F2"
+FAULT_CLASS = "power cuts"
 OPERATION = "demo ingestion"
 PARTITIONS = Options().partitions
 
@@ -112,7 +112,7 @@ def cuts(run: Run, seed: int, torn_fates: int) -> Iterator[Cut]:
             yield Cut(moment, fate.name, image, index_beside(kind, now, older, draw, is_sealed=sealed), kind, None)
 
 
-def prove(run: Run, cut: Cut, place: Path) -> None:
+def verify_store(run: Run, cut: Cut, place: Path) -> None:
     """Bring it back, compare, go on."""
     LEDGER.fault(OPERATION, cut.moment, f"{cut.fate}, index {cut.index_kind}")
     promised = run.promised(cut.moment)
@@ -167,7 +167,7 @@ def test_a_cut_at_every_write_of_the_demos_ingestion(workshop: Path) -> None:
         key = (cut.key(), tuple(run.promised(cut.moment)))
         if key not in known:
             known.add(key)
-            prove(run, cut, workshop / "place")
+            verify_store(run, cut, workshop / "place")
     print(f"{len(run.machine.changes)} changes, {len(known)} cuts, {len(run.states)} commits")
     assert len(known) > 2 * len([change for change in run.machine.changes if change.kind == "write"])
 
@@ -176,7 +176,7 @@ def test_a_cut_at_every_write_of_the_demos_ingestion(workshop: Path) -> None:
 def test_a_cut_at_every_write_of_all_january(workshop: Path, seed: int) -> None:
     run = recorded(workshop / "machine", list(read_flights().rows))
     for cut in cuts(run, seed, torn_fates=6):
-        prove(run, cut, workshop / "place")
+        verify_store(run, cut, workshop / "place")
 
 
 def test_canary_a_disk_that_lies_during_the_ingestion(workshop: Path) -> None:
@@ -189,5 +189,5 @@ def test_canary_a_disk_that_lies_during_the_ingestion(workshop: Path) -> None:
         disk.apply(change)
     cut = Cut(len(changes), LOST.name, disk.cut(LOST), None, "absent", None)
     with LEDGER.apart() as mine, pytest.raises(AssertionError, match="cut before change"):
-        prove(run, cut, workshop / "place")
+        verify_store(run, cut, workshop / "place")
     assert mine.results["lost"] >= 6_000 - sum(run.states[1])

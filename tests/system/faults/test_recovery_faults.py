@@ -1,4 +1,4 @@
-"""Faults during recovery from faults, two deep (F11).
+"""Faults during recovery from faults, two deep.
 
 The machine stopped: the store was open, the boot id is another, the journal's end is torn or the index is gone. Its
 recovery meets a crash or an error at each step; the recovery of that meets one as well, at a step that walks through
@@ -32,7 +32,7 @@ from tests.system.faults.test_errors import SAMPLED_FROM
 from tests.system.faults.test_steps import each_layout, thinning
 from tests.system.faults.world import Tasks, World, another_boot, is_clear
 
-FAULT_CLASS = "F11"
+FAULT_CLASS = "recovery faults"
 
 KINDS = [
     crash(),
@@ -142,7 +142,7 @@ def sweep(world: World, leave: Damage, kinds: tuple[Kind, Kind], name: str, monk
         if deeper is not None:
             LEDGER.fault(name, f"{at} {step}, then {again} {deeper}", f"{first.name}, then {second.name}")
         world.crash()
-        world.prove()
+        world.verify_store()
         world.renew()
         count += 1
     return count

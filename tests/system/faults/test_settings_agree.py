@@ -367,7 +367,7 @@ def first_difference(one: Outcome, other: Outcome, steps: Sequence[Step]) -> Ite
 @pytest.mark.matrix
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", WORLDS)
-def test_the_same_operations_give_the_same_answers(
+def test_results_do_not_depend_on_settings(
     expected: Callable[[int], Outcome], scratch: Path, name: str, seed: int
 ) -> None:
     found = play(script(seed), WORLDS[name], scratch)
@@ -375,7 +375,7 @@ def test_the_same_operations_give_the_same_answers(
     assert sum(map(len, found.contents.values())) >= 100
 
 
-def test_a_script_does_all_there_is_to_do() -> None:
+def test_script_covers_every_operation() -> None:
     """And is the same each time."""
     steps = [step for seed in SEEDS for step in script(seed)]
     acts = {name for name in vars(Actor) if not name.startswith("_")} - {"play", "contents"}

@@ -1,4 +1,4 @@
-"""The whole public face against a dictionary of lists, whatever comes between.
+"""Model-based test of the whole public API, with faults between operations.
 
 `StoreMachine` of the default tier models one store through one handle. This one does the same through several
 stores of one path, handles kept from earlier, and a producer that keeps its records back, and adds what else a user
@@ -35,7 +35,7 @@ from tests.default.storage.kit import abandon, copied
 from tests.default.storage.test_model import NAMES, Model, Row, StoreMachine, rows, stamps
 from tests.kit.ledger import LEDGER
 
-FAULT_CLASS: Final = "F1"
+FAULT_CLASS: Final = "process crashes"
 pytestmark = pytest.mark.usefixtures("scratch")
 FOR_EVER_MS: Final = 3_600_000
 MOST_STORES: Final = 3
@@ -471,12 +471,12 @@ QUICK: Final = settings(QUIET, stateful_step_count=50, derandomize=True, phases=
 
 @pytest.mark.full
 @pytest.mark.parametrize(("layout", "durability"), PLACES)
-def test_the_public_face_says_what_a_dictionary_of_lists_says(layout: str, durability: str) -> None:
+def test_public_api_matches_the_model(layout: str, durability: str) -> None:
     given = settings(QUICK, max_examples=40)
     run_state_machine_as_test(machine_of(layout, durability), settings=given)
 
 
-def test_a_producer_that_sends_by_name_finds_the_topic_that_has_the_name_now() -> None:
+def test_producer_sending_by_name_finds_a_recreated_topic() -> None:
     """After the topic was deleted and made anew, with `send_many` as with `send`."""
     with kafkalite.connect(":memory:") as store, store.producer() as producer:
         store.topic("t")
@@ -512,7 +512,7 @@ def _not_at_all(alter: Callable[..., Any]) -> Callable[..., Any]:
     ("name", "broken"),
     [("append", _ignores_expectations), ("tail", _one_more), ("read", _from_the_start), ("alter", _not_at_all)],
 )
-def test_canary_a_face_that_says_something_else(
+def test_canary_an_api_that_differs_from_the_model(
     monkeypatch: pytest.MonkeyPatch, name: str, broken: Callable[..., Any]
 ) -> None:
     """One method of Topic is broken, and the machine finds it; it is not to find the smallest case."""
@@ -535,7 +535,7 @@ class Restored(FaceMachine):
         super()._open_again()
 
 
-def test_canary_a_store_that_comes_back_with_less() -> None:
+def test_canary_a_store_that_loses_records_on_reopen() -> None:
     machine = type("Machine", (Restored,), {"layout": "directory", "durability": "none"})
     given = settings(QUICK, max_examples=500)
     with LEDGER.apart(), pytest.raises(AssertionError):

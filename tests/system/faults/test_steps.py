@@ -1,4 +1,4 @@
-"""A crash of the process at each step of each operation, in process (F1).
+"""A crash of the process at each step of each operation, in process.
 
 The engine is let go as a killed process leaves it, opened again, and held to its promises: what was acknowledged is
 there, what was not is there whole or not at all, and the check finds nothing. (A real SIGKILL at each step of the
@@ -15,7 +15,7 @@ from tests.kit.ledger import LEDGER
 from tests.system.faults.operations import CASES, Work
 from tests.system.faults.world import Tasks, World
 
-FAULT_CLASS = "F1"
+FAULT_CLASS = "process crashes"
 MOST_STEPS = 2000
 
 each_case = pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def sweep(world: World, work: Work, kind: Kind, name: str) -> int:
             break
         LEDGER.fault(name, f"{at} {fault.struck}", kind.name)
         world.crash()
-        world.prove()
+        world.verify_store()
         world.renew()
         count += 1
     return count

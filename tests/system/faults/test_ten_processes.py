@@ -1,4 +1,4 @@
-"""Ten processes on one store that write, read, alter, crash and are stopped, held against a serial store (F6).
+"""Ten processes write, read, alter, crash and are stopped; their history must be serializable.
 
 Each is a client of its own, with a seed of its own, and notes what it asks and is told (`testing.history`). Some are
 killed, or stop themselves, at a step on the disk that was drawn at their birth, others from outside at any moment;
@@ -27,7 +27,7 @@ from tests.kit.ledger import LEDGER
 from tests.kit.serial import Verdict, judge
 from tests.system.faults.client import TOPICS, Client, Forgetful, Halving, Impatient, Losing, TooEarly, live
 
-FAULT_CLASS: Final = "F6"
+FAULT_CLASS: Final = "concurrency"
 CLIENTS: Final = 10
 TICK_S: Final = 0.02
 LONGEST_STOP_S: Final = 0.4
@@ -208,7 +208,7 @@ def hold(path: Path, scratch: Path, seed: int, seconds: float, *, pause_s: float
 @pytest.mark.parametrize(
     ("name", "durability", "chosen"), [("store", "commit", 20260101), ("store.klite", "interval", 20260102)]
 )
-def test_ten_processes_that_crash_and_stop_are_told_what_a_serial_store_would_say(
+def test_ten_processes_with_crashes_and_stops_are_serializable(
     scratch: Path, name: str, durability: str, chosen: int
 ) -> None:
     create(scratch / name, durability=durability)
@@ -231,7 +231,7 @@ def test_ten_processes_that_crash_and_stop_are_told_what_a_serial_store_would_sa
         (Impatient, "wrong", "after somebody was told of"),
     ],
 )
-def test_canary_a_store_that_answers_otherwise(scratch: Path, kind: type[Client], what: str, words: str) -> None:
+def test_canary_a_non_serializable_store(scratch: Path, kind: type[Client], what: str, words: str) -> None:
     """What clients are told is broken on purpose; everything else is as above. Chance may need more time."""
     for attempt in range(9):
         directory = scratch / str(attempt)

@@ -1,4 +1,4 @@
-"""F5, every length that a file may be cut to: a clear error, or a correct prefix only where nothing is left to witness.
+"""Files truncated to every length: a clear error, or a correct prefix if the loss cannot be detected.
 
 Where a prefix is allowed, as docs/durability.md has it ("the disk loses the newest records"): in a store that was not
 closed, whose index is gone, when the cut takes the newest segment with its header. All else is an error, or right:
@@ -30,7 +30,7 @@ from tests.kit.apart import Apart, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, derive, files_of
 
-FAULT_CLASS = "F5"
+FAULT_CLASS = "corruption"
 
 
 @pytest.fixture(params=LAYOUTS)
@@ -110,7 +110,7 @@ def test_every_length_of_the_superblock(truth: Truth) -> None:
     assert derive(truth.path) == truth.answer
 
 
-def test_a_superblock_of_no_length_is_no_licence_to_restart(truth: Truth) -> None:
+def test_empty_superblock_does_not_recreate_the_store(truth: Truth) -> None:
     """Segments that hold records are not a creation that was never finished: they are not removed."""
     if truth.path.is_file():
         zeros = damage.zero_block(truth.path, 0, superblock.SIZE)
@@ -128,7 +128,7 @@ def test_a_superblock_of_no_length_is_no_licence_to_restart(truth: Truth) -> Non
         assert store.check().ok
 
 
-def test_a_creation_that_was_not_finished_is_begun_anew(path: Path) -> None:
+def test_unfinished_creation_restarts(path: Path) -> None:
     """What a creation leaves that was killed before its superblock, with settings or without: no record is in it."""
     for settings in ({}, {"durability": "interval"}):
         with kafkalite.connect(path, config=settings) as store:
@@ -174,7 +174,7 @@ def test_every_length_of_the_index(truth: Truth) -> None:
         disk.close(fd)
 
 
-def test_an_index_that_was_cut_after_it_had_grown(truth: Truth, tmp_path: Path) -> None:
+def test_index_truncated_after_growth(truth: Truth, tmp_path: Path) -> None:
     """Killed, a store's superblock names the size that the index had when it was opened: shorter than it is."""
     image = Image(truth.path, tmp_path / "vault")
     index = resolve(truth.path).index
@@ -223,7 +223,7 @@ def use(truth: Truth) -> str:
 
 @pytest.mark.full
 @pytest.mark.parametrize("is_rebooted", [False, True])
-def test_a_cut_journal_from_end_to_end(
+def test_truncated_journal_end_to_end(
     truth: Truth, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_rebooted: bool
 ) -> None:
     """Opened with its index or rebuilt: what can be read is right, what is gone is an error that names it."""

@@ -1,7 +1,7 @@
-"""A store under faults, and the notes kept beside it: what was tried, what was acknowledged, what is there.
+"""A store under faults, with a record of what was attempted and what was acknowledged.
 
 `World` opens a store, gives it work, lets it crash as a killed process does, opens it again. Background tasks run when
-the test says so, in its thread, so that the steps are the same in every run. `Notes` know each value that was
+the test says so, in its thread, so that the steps are the same in every run. `WriteHistory` know each value that was
 ever given to the store, each being given once; `complaints` compares them with what can be read, and enters the
 result in the ledger:
 
@@ -63,7 +63,7 @@ class Tasks:
         self._due.clear()
 
 
-class Notes:
+class WriteHistory:
     """What was given to a store, and what it said."""
 
     def __init__(self) -> None:
@@ -167,7 +167,7 @@ class World:
     def begin(self) -> None:
         """Another place, where there is no store yet, and new notes."""
         self.path = self.folder / f"{next(self._numbers)}{self.suffix}"
-        self.notes = Notes()
+        self.notes = WriteHistory()
         self._is_created = False
 
     @property
@@ -210,7 +210,7 @@ class World:
         if self._store is None:
             self.open()
 
-    def prove(self, *, check: bool = True) -> None:
+    def verify_store(self, *, check: bool = True) -> None:
         """The store is what the notes say; the store is open afterwards."""
         self.ensure_open()
         complaints = self.notes.complaints(self.store, check=check)
@@ -224,10 +224,10 @@ class World:
             self.begin()
 
     def end(self) -> None:
-        """Close, open and prove once more."""
+        """Close, open and verify once more."""
         self.ensure_open()
         self.close()
-        self.prove()
+        self.verify_store()
         self.close()
 
 

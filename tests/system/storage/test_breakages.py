@@ -35,7 +35,7 @@ def fill_up(topic: kafkalite.Topic[bytes, bytes | None], acknowledged: list[byte
 @pytest.mark.parametrize("name", ["store.klite", "store"])
 @pytest.mark.parametrize("size", [100, 20_000])
 @in_mount_namespace
-def test_full_disk(tmp_path: Path, durability: str, name: str, size: int) -> None:
+def test_full_disk_raises_and_loses_nothing(tmp_path: Path, durability: str, name: str, size: int) -> None:
     """Full under the journal or under the index: an error that says so, nothing lost, and on it goes afterwards."""
     small_disk = mount_tmpfs(tmp_path / "disk", "4m")
     ballast = small_disk / "ballast"
@@ -81,7 +81,7 @@ def test_opening_on_a_full_disk(tmp_path: Path, name: str, left: int) -> None:
         assert store.check().ok
 
 
-def test_lock_file_closed(path: Path) -> None:
+def test_closing_the_lmdb_lock_file_is_harmless(path: Path) -> None:
     """Something else in the process opens and closes LMDB's lock file, which frees LMDB's own locks."""
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"parent")
@@ -107,7 +107,7 @@ def test_lock_file_closed(path: Path) -> None:
 
 @pytest.mark.parametrize("names", [["lock"], ["index"], ["index", "lock"]])
 @pytest.mark.needs("movable")
-def test_index_deleted(path: Path, names: list[str]) -> None:
+def test_index_deleted_while_open_never_allows_two_writers(path: Path, names: list[str]) -> None:
     """The index deleted while the store is open: never two writers that do not see each other."""
     place = resolve(path)
     files = {"index": place.index, "lock": place.index_lock}
@@ -128,7 +128,7 @@ def test_index_deleted(path: Path, names: list[str]) -> None:
         assert store.check().ok
 
 
-def test_published_past_durable(path: Path) -> None:
+def test_published_never_passes_durable(path: Path) -> None:
     """Durability is the store's: no connection publishes what another has not flushed."""
     with kafkalite.connect(path) as store:
         with pytest.raises(StoreSettingsError):
@@ -147,7 +147,7 @@ def test_published_past_durable(path: Path) -> None:
         assert store.check().ok
 
 
-def test_map_shrink(path: Path) -> None:
+def test_smaller_map_of_another_program_truncates_nothing(path: Path) -> None:
     """Another program opens the index with a small map: nothing is truncated under us."""
     code = """
 import sys, lmdb

@@ -15,7 +15,7 @@ from tests.default.storage.test_recovery import NAMES, _new_boot, crashed, recov
 __all__ = ["_new_boot"]  # fixtures
 
 
-def test_a_recovery_interrupted_again_and_again_gets_there(path: Path, tmp_path: Path) -> None:
+def test_repeatedly_interrupted_recovery_completes(path: Path, tmp_path: Path) -> None:
     crashed(path)
     place = copied(path, tmp_path, "copy")
     for at in range(1, 100):

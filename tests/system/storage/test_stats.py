@@ -16,7 +16,7 @@ def write(path: str, count: int) -> None:
             topic.append(b"%d" % number)
 
 
-def test_what_every_process_did_is_counted(path: Path) -> None:
+def test_stats_count_all_processes(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", partitions=3)
         before = store.admin.stats()

@@ -46,7 +46,7 @@ def test_a_vacuum(tmp_path: Path) -> None:
     with windows_rules():
         before = test_vacuum.make(tmp_path / "s.klite")
         assert kafkalite.vacuum(tmp_path / "s.klite").bytes_after < before
-        test_vacuum.prove(tmp_path / "s.klite")
+        test_vacuum.verify_store(tmp_path / "s.klite")
 
 
 @pytest.mark.parametrize("damaged", ["journal", "index"])

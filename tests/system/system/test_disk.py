@@ -19,7 +19,7 @@ assert [disk.find(memoryview(data), b"klfr", 0) for data, _ in maps] == [-1] * 5
 """
 
 
-def test_a_search_does_not_look_behind_a_map() -> None:
+def test_find_does_not_read_past_a_map() -> None:
     """Python 3.11.2, which is Debian 12's, ends with SIGSEGV when `mmap.find` comes to the end of a map."""
     with procs.python(BEFORE_PAGES_THAT_NOBODY_MAY_READ) as child:
         child.succeed()
@@ -28,7 +28,7 @@ def test_a_search_does_not_look_behind_a_map() -> None:
 @pytest.mark.needs("root", "unshare", "mount")
 @pytest.mark.parametrize("name", ["café".encode(), b"caf\xe9", b"two words"])
 @in_mount_namespace
-def test_the_system_names_mounts_so(tmp_path: Path, name: bytes) -> None:
+def test_mount_names_are_parsed_from_the_real_system(tmp_path: Path, name: bytes) -> None:
     path = tmp_path / os.fsdecode(name)
     path.mkdir()
     mount("-t", "ramfs", "ramfs", path)

@@ -274,7 +274,7 @@ every_kind = for_each(KINDS)
 # As Kafka writes them
 
 
-def test_every_case_was_written_by_kafka_and_every_kind_is_a_case() -> None:
+def test_kafka_fixtures_cover_every_record_kind() -> None:
     assert {name for name, *_ in golden()} == set(CASES)
     assert {type(record) for record in CASES.values()} == set(KINDS)
 
@@ -300,7 +300,7 @@ def test_a_value_is_written_in_the_newest_version() -> None:
         assert CASES[name].value().hex() == newest[name].hex(), name
 
 
-def test_an_offset_that_expires_is_written_in_the_one_version_that_can_say_so() -> None:
+def test_offset_with_an_expiry_uses_the_legacy_version() -> None:
     record = replace(OFFSET, expire_timestamp_ms=NOON + 1, leader_epoch=3, topic_id=ONE, metadata="m")
     assert record.value()[:2] == b"\x00\x01"
     assert decode(CONSUMER_OFFSETS, record.key(), record.value()) == replace(
@@ -309,7 +309,7 @@ def test_an_offset_that_expires_is_written_in_the_one_version_that_can_say_so() 
 
 
 @every_kind
-def test_a_tagged_field_has_a_number_of_its_own(kind: type[InternalRecord]) -> None:
+def test_field_tags_are_unique(kind: type[InternalRecord]) -> None:
     tags = [field.tag for field in fields_of(kind) if field.tag is not None]
     assert len(set(tags)) == len(tags)
 
@@ -329,13 +329,13 @@ def record_of(kind: type[InternalRecord], seed: int) -> Any:
 
 
 @given(st.sampled_from(KINDS), st.integers(0, 99))
-def test_what_was_written_is_read(kind: type[InternalRecord], seed: int) -> None:
+def test_round_trip(kind: type[InternalRecord], seed: int) -> None:
     record = record_of(kind, seed)
     assert decode(record.LOG_ID, record.key(), record.value()) == record
 
 
 @given(st.integers(0, 99))
-def test_the_fast_encoder_of_commits_writes_what_the_schema_says(seed: int) -> None:
+def test_fast_commit_encoder_matches_the_schema(seed: int) -> None:
     record = record_of(OffsetCommit, seed)
     encoder = OffsetCommits(record.group_id)
     for _ in range(2):
@@ -369,19 +369,19 @@ def test_the_offset_of_a_commit_of_another_version() -> None:
 
 @pytest.mark.parametrize("log_id", [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE])
 @pytest.mark.parametrize("kind", [-1, 9, 17, 23, 32_767])
-def test_a_kind_that_is_not_known_is_kept_as_it_is(log_id: int, kind: int) -> None:
+def test_unknown_kind_is_preserved(log_id: int, kind: int) -> None:
     key, value = struct.pack(">h", kind) + b"whatever", b""
     assert decode(log_id, key, value) == Unknown(log_id, key, value)
 
 
 @for_each((kind, version) for kind in KINDS for version in (-1, 5, 32_767))
-def test_a_version_that_is_not_known_is_kept_as_it_is(kind: type[InternalRecord], version: int) -> None:
+def test_unknown_version_is_preserved(kind: type[InternalRecord], version: int) -> None:
     record = next(record for record in CASES.values() if type(record) is kind)
     value = struct.pack(">h", version) + b"whatever"
     assert decode(kind.LOG_ID, record.key(), value) == Unknown(kind.LOG_ID, record.key(), value)
 
 
-def test_tagged_fields_of_a_later_kafka_are_passed_over() -> None:
+def test_unknown_tagged_fields_are_skipped() -> None:
     by_name = {name: (key, value) for name, _, key, value in golden()}
     assert by_name["group_later"][1] != by_name["group_hash"][1]
     assert decode(CONSUMER_OFFSETS, *by_name["group_later"]) == decode(CONSUMER_OFFSETS, *by_name["group_hash"])
@@ -404,7 +404,7 @@ def answers(log_id: int, key: bytes, value: bytes) -> InternalRecord | Unknown |
 
 
 @every_stored
-def test_a_record_that_is_cut_short_or_has_more_behind_it_is_corrupt(name: str, key: bytes, value: bytes) -> None:
+def test_truncated_record_or_trailing_bytes_are_corrupt(name: str, key: bytes, value: bytes) -> None:
     log_id = CASES[name].LOG_ID
     assert [cut for cut in range(len(key)) if answers(log_id, key[:cut], value) is not None] == []
     assert [cut for cut in range(len(value)) if answers(log_id, key, value[:cut]) is not None] == []
@@ -428,7 +428,7 @@ def flipped(raw: bytes, bit: int) -> bytes:
     return bytes(bad)
 
 
-def test_whatever_the_bytes_are_nothing_but_corruption_is_reported() -> None:
+def test_arbitrary_bytes_raise_only_corrupt_record_error() -> None:
     rng = random.Random(5)
     refused = 0
     for name, version, key, _ in golden():
@@ -478,7 +478,7 @@ COUNTS = {
 
 
 @pytest.mark.parametrize("what", COUNTS)
-def test_what_is_announced_and_not_there_is_corrupt_and_costs_no_memory(what: str) -> None:
+def test_oversized_length_is_corrupt_and_allocates_nothing(what: str) -> None:
     record, value = COUNTS[what]
     tracemalloc.start()
     try:
@@ -518,7 +518,7 @@ def test_the_error_names_the_record_and_its_bytes() -> None:
 
 
 @pytest.mark.parametrize("text", ["x" * (MAX_STRING_SIZE + 1), "é" * (MAX_STRING_SIZE // 2 + 1), "\ud800"])
-def test_a_text_that_no_record_can_hold_is_refused(text: str) -> None:
+def test_unencodable_string_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError):
         replace(OFFSET, metadata=text).value()
     with pytest.raises(ConfigError):
@@ -540,7 +540,7 @@ def test_a_text_that_no_record_can_hold_is_refused(text: str) -> None:
         replace(CLASSIC, protocol_type=None),  # type: ignore[arg-type]
     ],
 )
-def test_a_value_outside_its_type_is_a_defect_of_the_caller(record: InternalRecord) -> None:
+def test_out_of_range_value_is_a_programming_error(record: InternalRecord) -> None:
     with pytest.raises(AssertionError):
         _ = record.key() + record.value()
 
@@ -593,7 +593,7 @@ def test_a_group_may_have_any_name_that_is_short_enough(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "g" * 250, "ö" * 125, "a\0b", "\0", "\ud800"])
-def test_a_group_may_not_have_a_name_that_is_no_key(name: str) -> None:
+def test_invalid_group_id_is_rejected(name: str) -> None:
     with pytest.raises(InvalidGroupIdError, match="choose") as caught:
         check_group_id(name)
     assert isinstance(caught.value, ConfigError)

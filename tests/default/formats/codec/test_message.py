@@ -1,4 +1,4 @@
-"""What the codec makes of bytes and values that are wrong, and what it copies."""
+"""The codec: invalid bytes and values, and zero-copy records."""
 
 import tracemalloc
 from typing import Any
@@ -52,7 +52,7 @@ def test_a_damaged_request_is_another_one_or_an_error(which: tuple[Any, int], da
         ("a tagged field longer than the message", "01 01 00 01 01 07 ffffffff0f"),
     ],
 )
-def test_what_is_announced_and_not_there_costs_no_memory(what: str, raw: str) -> None:
+def test_oversized_length_allocates_nothing(what: str, raw: str) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(InvalidRequestError):
@@ -69,7 +69,7 @@ def test_the_number_of_small_items_is_limited() -> None:
         METADATA.decode_request(bytes(length) + b"\1" * (2 * MAX_ITEMS), 0, 12)
 
 
-def test_tagged_fields_that_are_not_known_are_passed_over() -> None:
+def test_unknown_tagged_fields_are_skipped() -> None:
     request = MetadataRequest(topics=[MetadataRequestTopic(name="orders")])
     raw = b"".join(encode(request, 12, is_flexible=True))
     assert raw.endswith(b"\0")
@@ -105,7 +105,7 @@ def test_records_are_not_copied_when_a_response_is_written(version: int) -> None
 
 @pytest.mark.parametrize("text", ["x" * (MAX_STRING_SIZE + 1), "é" * (MAX_STRING_SIZE // 2 + 1), "\ud800"])
 @pytest.mark.parametrize("version", [8, 12])
-def test_a_text_that_no_message_can_hold_is_refused(text: str, version: int) -> None:
+def test_unencodable_string_is_rejected(text: str, version: int) -> None:
     with pytest.raises(ConfigError):
         encode(MetadataRequest(topics=[MetadataRequestTopic(name=text)]), version, is_flexible=version >= 9)
 
@@ -119,7 +119,7 @@ def test_a_text_that_no_message_can_hold_is_refused(text: str, version: int) -> 
         (12, MetadataRequest(topics=[MetadataRequestTopic(name=5)])),
     ],
 )
-def test_a_value_outside_its_type_is_a_defect_of_the_caller(version: int, request_: MetadataRequest) -> None:
+def test_out_of_range_value_is_a_programming_error(version: int, request_: MetadataRequest) -> None:
     with pytest.raises(AssertionError):
         encode(request_, version, is_flexible=version >= 9)
 

@@ -1,4 +1,4 @@
-"""Both payloads: what is written is read back, they agree with each other, and no bytes do harm."""
+"""Both payload formats: round trips, equivalence, and malformed input."""
 
 import os
 import tracemalloc
@@ -84,7 +84,7 @@ def expected(given_columns: dict[str, Any], base_offset: int) -> list[list[Any]]
 
 @both
 @given(given_columns=columns(), base_offset=st.integers(0, 2**60))
-def test_what_is_encoded_is_decoded(payload: ModuleType, given_columns: dict[str, Any], base_offset: int) -> None:
+def test_round_trip(payload: ModuleType, given_columns: dict[str, Any], base_offset: int) -> None:
     raw = whole(payload.encode(**given_columns), base_offset, 3)
     envelope, read = batch.decode(raw)
     assert lists(read) == expected(given_columns, base_offset)
@@ -152,7 +152,7 @@ def small(payload: ModuleType, codec: int = compression.NONE) -> bytes:
 
 @both
 @pytest.mark.parametrize("codec", [compression.NONE, compression.ZSTD])
-def test_a_batch_cut_short_anywhere_is_refused(payload: ModuleType, codec: int) -> None:
+def test_truncated_batch_is_rejected(payload: ModuleType, codec: int) -> None:
     raw = small(payload, codec)
     envelope = parse(raw)
     for size in range(len(raw)):
@@ -165,7 +165,7 @@ def test_a_batch_cut_short_anywhere_is_refused(payload: ModuleType, codec: int) 
 
 @both
 @pytest.mark.parametrize("codec", [compression.NONE, compression.ZSTD])
-def test_bytes_behind_the_last_record_are_refused(payload: ModuleType, codec: int) -> None:
+def test_trailing_bytes_are_rejected(payload: ModuleType, codec: int) -> None:
     raw = small(payload, codec)
     with pytest.raises(CorruptRecordError):
         batch.columns(parse(raw), raw[HEADER_SIZE:] + b"\x00")
@@ -173,7 +173,7 @@ def test_bytes_behind_the_last_record_are_refused(payload: ModuleType, codec: in
 
 @both
 @pytest.mark.parametrize("codec", [compression.NONE, compression.ZSTD])
-def test_every_bit_flip_of_a_payload_gives_columns_or_an_error_of_the_table(payload: ModuleType, codec: int) -> None:
+def test_bit_flips_give_columns_or_a_kafkalite_error(payload: ModuleType, codec: int) -> None:
     raw = small(payload, codec)
     for bit in range(HEADER_SIZE * 8, len(raw) * 8):
         flipped = bytearray(raw)
@@ -197,7 +197,7 @@ def decode_harmlessly(envelope: Envelope, payload: bytes) -> None:
     edits=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 2), st.binary(max_size=6)), min_size=1),
     count=st.integers(0, 5) | st.integers(0, 2**31 - 1),
 )
-def test_an_edited_payload_gives_columns_or_an_error_of_the_table(
+def test_edited_payload_gives_columns_or_a_kafkalite_error(
     payload: ModuleType, edits: list[tuple[int, int, bytes]], count: int
 ) -> None:
     raw = small(payload)
@@ -212,7 +212,7 @@ def test_an_edited_payload_gives_columns_or_an_error_of_the_table(
 @pytest.mark.parametrize("magic", [MAGIC_NATIVE, MAGIC_V2])
 @thorough
 @given(content=st.binary(max_size=200), count=st.integers(0, 8), attributes=st.integers(0, 0x7F))
-def test_random_payloads_give_columns_or_an_error_of_the_table(
+def test_random_payloads_give_columns_or_a_kafkalite_error(
     magic: int, content: bytes, count: int, attributes: int
 ) -> None:
     envelope = Envelope(0, 49 + len(content), 0, magic, 0, attributes, 20, 0, 0, -1, -1, -1, count)
@@ -220,7 +220,7 @@ def test_random_payloads_give_columns_or_an_error_of_the_table(
 
 
 @given(content=st.binary(max_size=200))
-def test_random_bytes_are_no_batch(content: bytes) -> None:
+def test_random_bytes_are_rejected(content: bytes) -> None:
     with pytest.raises(CorruptRecordError):
         batch.decode(content)
 

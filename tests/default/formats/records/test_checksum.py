@@ -16,7 +16,7 @@ def test_the_digest_is_xxh3_of_the_payload_seeded_with_the_fields() -> None:
     assert checksum.batch_digest(b"fields", memoryview(b"payload")) == expected
 
 
-def test_bytes_do_not_move_between_fields_and_payload_unnoticed() -> None:
+def test_digest_detects_bytes_moved_between_fields_and_payload() -> None:
     assert checksum.batch_digest(b"ab", b"c") != checksum.batch_digest(b"a", b"bc")
 
 

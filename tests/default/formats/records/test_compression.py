@@ -1,4 +1,4 @@
-"""Codecs: what is written and read, and frames that lie about their size."""
+"""Compression codecs: round trips, and frames with a wrong declared size."""
 
 import gzip
 import sys
@@ -37,19 +37,19 @@ def refused(payload: bytes, codec: int = ZSTD) -> str:
 
 @pytest.mark.parametrize("codec", [NONE, ZSTD])
 @pytest.mark.parametrize("size", [0, 1, 100, 128 * 1024, 3 * MIB])
-def test_what_is_compressed_is_decompressed(codec: int, size: int) -> None:
+def test_round_trip(codec: int, size: int) -> None:
     payload = bytes(size)
     packed = compress(codec, payload)
     assert bytes(decompress(codec, packed)) == payload
     assert bytes(decompress(codec, memoryview(packed))) == payload
 
 
-def test_a_hand_made_frame_is_read_when_it_tells_the_truth() -> None:
+def test_frame_with_a_correct_content_size_is_read() -> None:
     assert decompress(ZSTD, claiming(1)) == b"a"
 
 
 @pytest.mark.parametrize("size", [2, 4 * MIB, compression.MAX_PAYLOAD_BYTES, 2**40, 2**64 - 3])
-def test_a_frame_that_claims_more_than_it_holds_is_refused_without_the_memory(size: int) -> None:
+def test_overstated_content_size_is_rejected_without_allocating(size: int) -> None:
     refused(claiming(size))
 
 
@@ -61,17 +61,17 @@ def test_frames_without_content_size_are_read_up_to_the_limit(monkeypatch: pytes
     assert f"more content than {MIB} bytes" in refused(stream.compress(bytes(8 * MIB)))
 
 
-def test_an_honest_frame_beyond_the_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_valid_frame_beyond_the_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compression, "MAX_PAYLOAD_BYTES", MIB)
     assert f"more content than {MIB} bytes" in refused(compress(ZSTD, bytes(8 * MIB)))
 
 
 @pytest.mark.parametrize("payload", [b"", b"(", MAGIC, MAGIC + b"\xe0", b"no frame at all"])
-def test_what_is_no_frame_is_refused(payload: bytes) -> None:
+def test_invalid_frame_is_rejected(payload: bytes) -> None:
     refused(payload)
 
 
-def test_bytes_behind_the_frame_are_refused_not_dropped() -> None:
+def test_trailing_bytes_are_rejected() -> None:
     refused(compress(ZSTD, b"value") + b"more")
     refused(compress(ZSTD, b"value") + compress(ZSTD, b"more"))
 
@@ -109,7 +109,7 @@ def test_what_kafka_clients_compress_is_read(codec: int, pack: Callable[[bytes],
 
 
 @of_clients
-def test_what_clients_compress_is_bounded(
+def test_client_codecs_limit_the_decompressed_size(
     codec: int, pack: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packed = pack(bytes(8 * MIB))
@@ -120,13 +120,13 @@ def test_what_clients_compress_is_bounded(
 
 
 @of_clients
-def test_a_part_of_what_a_client_compressed_is_refused(codec: int, pack: Callable[[bytes], bytes]) -> None:
+def test_truncated_client_payload_is_rejected(codec: int, pack: Callable[[bytes], bytes]) -> None:
     packed = pack(bytes(range(256)) * 300)
     for size in (1, 7, len(packed) // 2, len(packed) - 1):
         refused(packed[:size], codec)
 
 
-def test_snappy_that_lies_about_its_size_is_refused_without_the_memory() -> None:
+def test_snappy_with_a_wrong_size_is_rejected_without_allocating() -> None:
     pytest.importorskip("cramjam")
     assert "more content than 4096 bytes" in refused(b"\xff\xff\xff\xff\x0f" + b"a", SNAPPY)
 
@@ -154,7 +154,7 @@ def test_names_and_numbers_are_kafkas() -> None:
     assert compression.CODECS == {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 
 
-def test_threads_compress_side_by_side() -> None:
+def test_threads_compress_concurrently() -> None:
     payload = bytes(range(256)) * 2000
     wrong: list[int] = []
 

@@ -1,4 +1,4 @@
-"""Control records: a transaction's end in Kafka's bytes, and what is none."""
+"""Control records: transaction markers in Kafka's format, and malformed ones."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def test_a_marker_is_read_back(kind: int, epoch: int) -> None:
     assert marker_of(sealed) == Marker(kind, epoch)
 
 
-def test_a_control_batch_bears_the_transactions_producer_and_no_sequence() -> None:
+def test_control_batch_has_the_producer_id_and_no_sequence() -> None:
     sealed = control.encode(COMMIT, producer_id=7, producer_epoch=2, coordinator_epoch=5, timestamp_ms=99)
     envelope = verify(sealed.prefix(9, 0) + sealed.fields + sealed.payload)
     assert envelope.is_control
@@ -40,12 +40,12 @@ def test_the_bytes_are_kafkas() -> None:
     assert marker_of(batch_of(KEY_COMMIT, VALUE_EPOCH_5)) == Marker(COMMIT, 5)
 
 
-def test_fields_of_a_later_version_are_passed_over() -> None:
+def test_fields_of_a_later_version_are_skipped() -> None:
     key, value = bytes.fromhex("0001 0000 ffff"), bytes.fromhex("0002 00000005 abcd")
     assert marker_of(batch_of(key, value)) == Marker(ABORT, 5)
 
 
-def test_a_type_that_is_no_marker_is_given_as_its_number() -> None:
+def test_unknown_control_type_is_returned_as_its_number() -> None:
     assert marker_of(batch_of(bytes.fromhex("0000 0002"), b"of another schema")) == Marker(2, -1)
 
 
@@ -61,7 +61,7 @@ def test_a_type_that_is_no_marker_is_given_as_its_number() -> None:
         (KEY_COMMIT, b"\xff\xff\0\0\0\5"),
     ],
 )
-def test_a_record_that_is_no_control_record_is_refused(key: bytes | None, value: bytes | None) -> None:
+def test_malformed_control_record_is_rejected(key: bytes | None, value: bytes | None) -> None:
     with pytest.raises(CorruptRecordError, match="offset 9 is not a transaction marker"):
         marker_of(batch_of(key, value))
 
@@ -71,7 +71,7 @@ def test_more_or_fewer_records_than_one_are_refused() -> None:
         marker_of(batch_of(KEY_COMMIT, VALUE_EPOCH_5, count=2))
 
 
-def test_users_records_are_never_taken_for_a_marker() -> None:
+def test_data_batch_is_not_decoded_as_a_marker() -> None:
     with pytest.raises(CorruptRecordError, match="not a control batch"):
         marker_of(batch_of(KEY_COMMIT, VALUE_EPOCH_5, attributes=0))
 

@@ -12,7 +12,7 @@ pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 
 
 @given(given_columns=columns())
-def test_a_converted_batch_says_the_same(given_columns: dict[str, object]) -> None:
+def test_converted_batch_has_the_same_records(given_columns: dict[str, object]) -> None:
     raw = whole(native.encode(**given_columns, producer_id=5, producer_epoch=1, base_sequence=9), 100, 3)  # type: ignore[arg-type]
     converted = to_v2(memoryview(raw))
     before, after = verify(raw), verify(converted)
@@ -35,7 +35,7 @@ def test_a_batch_of_a_client_is_not_touched() -> None:
     assert ConvertedBatches().get(0, raw) is raw
 
 
-def test_the_batches_converted_last_are_kept() -> None:
+def test_recent_conversions_are_cached() -> None:
     raw = whole(native.encode([bytes(100)], base_timestamp=0))
     kept = ConvertedBatches(max_bytes=2 * len(to_v2(raw)))
     first, second = kept.get(1, raw), kept.get(2, raw)

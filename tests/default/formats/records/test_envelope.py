@@ -33,7 +33,7 @@ def whole(sealed: SealedBatch, base_offset: int = 5, leader_epoch: int = 2) -> b
     return sealed.prefix(base_offset, leader_epoch) + sealed.fields + sealed.payload
 
 
-def test_every_field_stands_where_kafka_has_it() -> None:
+def test_field_layout_matches_kafka() -> None:
     sealed = seal(
         b"payload",
         count=3,
@@ -80,7 +80,7 @@ def test_the_last_offset_is_inclusive() -> None:
 
 
 @both
-def test_every_single_bit_flip_of_what_is_sealed_fails_verify(payload: ModuleType) -> None:
+def test_every_bit_flip_of_the_sealed_part_fails_verify(payload: ModuleType) -> None:
     raw = whole(payload.encode([b"value", None], keys=[b"k", None], base_timestamp=1_000))
     verify(raw)
     place = {*range(8), *range(12, 16)}  # base offset and leader epoch: assigned later, outside the seal
@@ -94,7 +94,7 @@ def test_every_single_bit_flip_of_what_is_sealed_fails_verify(payload: ModuleTyp
 
 
 @both
-def test_a_place_does_not_change_the_seal(payload: ModuleType) -> None:
+def test_base_offset_and_leader_epoch_do_not_affect_the_checksum(payload: ModuleType) -> None:
     sealed = payload.encode([b"value"], base_timestamp=1_000)
     for base_offset, leader_epoch in [(0, -1), (7, 0), (2**63 - 1, 2**31 - 1)]:
         envelope = verify(whole(sealed, base_offset, leader_epoch))
@@ -132,7 +132,7 @@ def test_a_batch_of_a_client_is_taken_as_it_is() -> None:
         ({"producer_id": 7}, "of producer 7 with epoch -1 and sequence -1"),
     ],
 )
-def test_what_a_client_may_not_send_is_named(changed: dict[str, int], complaint: str) -> None:
+def test_invalid_client_batch_is_rejected_with_the_reason(changed: dict[str, int], complaint: str) -> None:
     fields = {"magic": MAGIC_V2, "count": 2, "base_timestamp": 0, "max_timestamp": 0} | changed
     with pytest.raises(InvalidRecordError, match=complaint):
         from_client(whole(seal(bytes(20), **fields)))
@@ -146,7 +146,7 @@ def test_a_client_cannot_set_the_attributes_of_the_store(attributes: int) -> Non
 
 
 @needs_crc32c
-def test_a_batch_that_was_changed_on_its_way_is_corrupt() -> None:
+def test_batch_changed_in_transit_is_corrupt() -> None:
     raw = whole(kafka_v2.encode([b"value"], base_timestamp=1_000))
     with pytest.raises(CorruptRecordError, match="checksum"):
         from_client(raw[:-4] + bytes(4))
@@ -155,7 +155,7 @@ def test_a_batch_that_was_changed_on_its_way_is_corrupt() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 60])
-def test_less_than_a_header_is_no_batch(size: int) -> None:
+def test_data_shorter_than_a_header_is_rejected(size: int) -> None:
     with pytest.raises(CorruptRecordError, match=f"{size} bytes is shorter than its 61-byte header"):
         parse(bytes(size))
 

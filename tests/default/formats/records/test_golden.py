@@ -214,7 +214,7 @@ def test_every_case_has_its_golden_file_and_every_file_its_case() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_golden_bytes_still_mean_what_they_meant(name: str) -> None:
+def test_golden_bytes_decode_to_the_same_records(name: str) -> None:
     expected = json.loads((GOLDEN / f"{name}.json").read_text("utf-8"))
     del expected["about"]
     assert _meaning(_bytes(name)) == expected

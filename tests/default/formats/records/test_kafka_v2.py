@@ -174,7 +174,7 @@ def test_a_client_may_send_what_can_be_decoded(seed: int) -> None:
     ("base", "deltas", "why"),
     [(2**62, [0], "the timestamp"), (0, [2**62], "which is beyond"), (-(2**61), [-(2**20)], "which is beyond")],
 )
-def test_a_client_may_not_send_timestamps_that_no_clock_has(base: int, deltas: list[int], why: str) -> None:
+def test_client_may_not_send_out_of_range_timestamps(base: int, deltas: list[int], why: str) -> None:
     with pytest.raises(InvalidRecordError, match=why):
         kafka_v2.check(from_client(kafka_v2.pack([b"a"], timestamp_deltas=deltas), 1, base))
 
@@ -190,11 +190,11 @@ def test_a_batch_without_records_is_empty() -> None:
         read("00", 0)
 
 
-def test_a_header_name_that_is_no_text_is_the_senders_error() -> None:
+def test_non_string_header_name_is_rejected() -> None:
     with pytest.raises(SerializationError, match="header's name"):
         kafka_v2.encode([b""], base_timestamp=0, headers=[(("\ud800", b""),)])
 
 
-def test_a_delta_beyond_64_bits_is_the_senders_error() -> None:
+def test_delta_beyond_64_bits_is_rejected() -> None:
     with pytest.raises(SerializationError, match="64 bits"):
         kafka_v2.encode([b"", b""], base_timestamp=0, timestamp_deltas=[0, -(2**63) - 1])

@@ -1,4 +1,4 @@
-"""The native payload: what is left out of it, and columns that are no columns."""
+"""The native payload: omitted columns, and malformed ones."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ def test_timestamp_deltas_of_zero_are_left_out() -> None:
     assert packed(values=[b"a", b"b"], timestamp_deltas=[0, -1])[2] == [0, -1]
 
 
-def test_the_greatest_timestamp_is_the_headers_wherever_it_stands() -> None:
+def test_header_has_the_max_timestamp_of_unordered_records() -> None:
     assert native.encode([b"", b"", b""], base_timestamp=50, timestamp_deltas=[0, 9, -9]).max_timestamp == 59
     assert native.encode([b"", b""], base_timestamp=50, timestamp_deltas=[-3, -2]).max_timestamp == 48
     assert native.encode([b""], base_timestamp=50).max_timestamp == 50
@@ -82,6 +82,6 @@ def test_malformed_columns_are_refused_with_the_reason(columns: Any, why: str) -
     assert "offset 100" in str(caught.value)
 
 
-def test_a_header_name_that_is_no_text_is_the_senders_error() -> None:
+def test_non_string_header_name_is_rejected() -> None:
     with pytest.raises(SerializationError, match="header's name"):
         native.encode([b""], base_timestamp=0, headers=[(("\ud800", b""),)])

@@ -89,7 +89,7 @@ def test_a_key_too_long_to_keep_is_hashed_each_time() -> None:
     assert list(partitions) == [longest]
 
 
-def test_looking_a_key_up_softly_adds_nothing() -> None:
+def test_cache_get_adds_no_entry() -> None:
     partitions = KeyPartitions(3)
     assert partitions.get(b"key") is None
     assert len(partitions) == 0

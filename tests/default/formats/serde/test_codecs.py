@@ -135,7 +135,7 @@ def test_type_that_cannot_be_read_is_refused_before_the_topic_is_created(open_st
     assert store.topics() == []
 
 
-def test_of_equal_keys_all_that_are_accepted_have_the_same_bytes():
+def test_accepted_equal_keys_have_the_same_bytes():
     east = NOON.astimezone(timezone(timedelta(hours=1)))
     for spec, accepted, refused in [
         (dict, [{"a": 1, "b": {"x": 1, "y": 2}}, {"b": {"y": 2, "x": 1}, "a": 1}], []),

@@ -90,13 +90,13 @@ def test_typed_dict_of_typing_extensions():
     ],
 )
 @pytest.mark.parametrize("make", [resolve, resolve_key, optional])
-def test_unusable_spec_says_what_to_write(make, spec, words):
+def test_unusable_spec_error_has_a_hint(make, spec, words):
     with pytest.raises(ConfigError) as caught:
         make(spec)
     assert all(word in str(caught.value) for word in words), str(caught.value)
 
 
-def test_a_field_of_unknown_type_says_so_at_once():
+def test_unknown_field_type_is_rejected_immediately():
     from dataclasses import make_dataclass
 
     with pytest.raises(ConfigError, match=r"Broken.*Missing"):
@@ -130,7 +130,7 @@ def test_optional_raises_the_inner_error_in_a_batch():
         resolve(optional(str)).deserialize_many([b"a", None, b"\xff"])
 
 
-def test_optional_of_what_carries_null_is_that():
+def test_optional_of_a_nullable_serde_is_that_serde():
     assert optional(bytes) is optional(resolve(None)) is resolve(None)
     assert optional(optional(str)) == optional(str)
 

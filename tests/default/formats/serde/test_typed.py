@@ -171,7 +171,7 @@ def test_cyclic_value_is_refused():
             serde.serialize(cycle)
 
 
-def test_nulls_strings_and_large_ints_beside_each_other_are_no_nan():
+def test_nulls_strings_and_large_ints_are_not_mistaken_for_nan():
     values = [None, "null", "\x7f\xf8" * 3, 2**70, 1.5, {"a": {None}}, msgspec.Raw(b"[null]")]
     data = JSON.serialize(values)
     assert data.endswith(b"[null]]")
@@ -251,7 +251,7 @@ def test_wrong_bytes_are_refused_alone_and_in_a_batch(serde, data, words):
         (5, ["5"]),
     ],
 )
-def test_json_of_an_impossible_type_says_so_at_once(tp, words):
+def test_json_of_an_unsupported_type_is_rejected_immediately(tp, words):
     with pytest.raises(ConfigError) as caught:
         json(tp)
     assert all(word in str(caught.value) for word in words), str(caught.value)

@@ -32,7 +32,7 @@ def test_acls_outlive_the_index_and_are_in_backups(path: Path, open_store: Calla
         assert is_restricted(engine_of(store))
 
 
-def test_who_deletes_the_last_acl_does_not_give_all_rights_to_everybody(
+def test_deleting_the_last_acl_keeps_the_store_restricted(
     open_store: Callable[..., kafkalite.Store],
 ) -> None:
     store = open_store(":memory:")
@@ -48,7 +48,7 @@ def test_who_deletes_the_last_acl_does_not_give_all_rights_to_everybody(
     assert not is_restricted(engine_of(store))
 
 
-def test_damage_to_the_first_acl_does_not_give_all_rights_to_everybody(
+def test_damage_to_the_first_acl_keeps_the_store_restricted(
     path: Path, open_store: Callable[..., kafkalite.Store]
 ) -> None:
     with open_store(path) as store:

@@ -21,7 +21,7 @@ def proof_is(store: kafkalite.Store, name: str, password: str) -> bool:
     )
 
 
-def test_keys_are_derived_as_the_standard_says() -> None:
+def test_keys_are_derived_as_in_the_scram_rfc() -> None:
     """The example of RFC 7677."""
     found = users.derive_credential(b"pencil", "SCRAM-SHA-256", b64decode("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
     nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
@@ -49,7 +49,7 @@ def test_users_outlive_the_index_and_are_in_backups(path: Path, open_store: Call
         assert users.credentials(engine_of(store), "gone") == {}
 
 
-def test_the_password_stands_nowhere(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
+def test_password_is_not_stored(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     with open_store(path) as store:
         store.admin.add_user("alice", "correct horse")
         assert "correct" not in repr(users.credentials(engine_of(store), "alice"))
@@ -66,15 +66,13 @@ def test_a_name_that_is_not_valid_is_refused(open_store: Callable[..., kafkalite
 
 
 @pytest.mark.parametrize("password", ["", "a\0secret", "secret\n", "secret\udcff", b"secret"])
-def test_a_password_that_is_not_valid_is_refused_unseen(
-    open_store: Callable[..., kafkalite.Store], password: str
-) -> None:
+def test_invalid_password_is_rejected_and_not_shown(open_store: Callable[..., kafkalite.Store], password: str) -> None:
     with pytest.raises(ConfigError, match="password of user 'alice'") as caught:
         open_store(":memory:").admin.add_user("alice", password)
     assert "secret" not in str(caught.value)
 
 
-def test_deleting_nobody_is_an_error(open_store: Callable[..., kafkalite.Store]) -> None:
+def test_deleting_an_unknown_user_is_an_error(open_store: Callable[..., kafkalite.Store]) -> None:
     store = open_store(":memory:")
     for name in ("alice", "a" * 10_000):
         with pytest.raises(ConfigError, match=r"no user .a|is not valid"):

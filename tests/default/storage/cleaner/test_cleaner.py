@@ -1,4 +1,4 @@
-"""The cleaner: what may go, what stays readable, what a crash at any step leaves, and that space comes back."""
+"""The cleaner: retention, crashes at any step, and freeing disk space."""
 
 import logging
 import threading
@@ -85,13 +85,13 @@ def rows(*timestamps: int) -> list[BatchRow]:
     ("timestamps", "end"),
     [((), None), ((5,), None), ((4,), 10), ((1, 2, 5, 1), 20), ((1, 2, 3), 30), ((9, 1), None)],
 )
-def test_batches_older_than_the_retention_go_up_to_the_first_younger_one(
+def test_retention_removes_expired_batches_up_to_the_first_newer_one(
     timestamps: tuple[int, ...], end: int | None
 ) -> None:
     assert expired(rows(*timestamps), 5, lambda row: timestamps[row.position]) == end
 
 
-def test_a_batch_is_not_kept_for_the_timestamp_of_an_earlier_one_that_is_gone() -> None:
+def test_timestamp_of_a_removed_batch_does_not_delay_retention() -> None:
     timestamps = (99, 1, 2, 7)
     assert expired(rows(*timestamps)[1:], 5, lambda row: timestamps[row.position]) == 30
 
@@ -104,7 +104,7 @@ def test_a_partition_keeps_at_least_its_retention_bytes(most: int, end: int | No
 # Removing
 
 
-def test_deleted_records_are_gone_for_every_reader_and_offsets_go_on(path: Path, open_store: Open) -> None:
+def test_deleted_records_are_unreadable_and_offsets_continue(path: Path, open_store: Open) -> None:
     store = open_store(path)
     topic = store.topic("t", partitions=2)
     for _ in range(3):
@@ -132,7 +132,7 @@ def test_records_that_are_not_there_cannot_be_deleted(open_store: Open, tmp_path
     assert topic.beginning_offsets() == {0: 0}
 
 
-def test_a_group_goes_on_by_auto_offset_reset_and_is_named(
+def test_overtaken_group_follows_auto_offset_reset_and_is_logged(
     open_store: Open, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = open_store(tmp_path / "s.klite")
@@ -191,7 +191,7 @@ def test_segments_without_live_batches_are_freed_and_the_rest_is_the_same_after_
         assert again.check().ok
 
 
-def test_a_deleted_topic_and_old_internal_records_hold_no_segment(path: Path, open_store: Open) -> None:
+def test_deleted_topic_and_old_internal_records_pin_no_segment(path: Path, open_store: Open) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
     store.topic("other", partitions=3, retention_bytes=77)
     with store.consumer_group("g", store.topic("t")) as group:
@@ -215,7 +215,7 @@ def test_a_deleted_topic_and_old_internal_records_hold_no_segment(path: Path, op
     assert again.topic("t").append(b"").offset == 0
 
 
-def test_a_backup_and_a_repaired_store_leave_out_what_was_removed(path: Path, open_store: Open, tmp_path: Path) -> None:
+def test_backup_and_repair_omit_removed_records(path: Path, open_store: Open, tmp_path: Path) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
     topic = store.topic("t")
     store.topic("kept").append(b"1")
@@ -235,9 +235,7 @@ def test_a_backup_and_a_repaired_store_leave_out_what_was_removed(path: Path, op
 
 
 @pytest.mark.parametrize("why", ["another process cleans", "many batches"])
-def test_space_that_was_to_be_freed_later_is_free_when_the_store_is_closed(
-    path: Path, monkeypatch: pytest.MonkeyPatch, why: str
-) -> None:
+def test_deferred_space_is_freed_on_close(path: Path, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
     """Perhaps nobody ever cleans it afterwards: `kafkalite topic delete` ends at once."""
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         fill(store.topic("t"), 20)
@@ -275,7 +273,7 @@ def cleaned_until(path: Path, step: int) -> list[str]:
     return fault.steps
 
 
-def prove(path: Path) -> None:
+def verify_store(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         assert store.check().ok
@@ -292,23 +290,21 @@ def killed_at(path: Path, tmp_path: Path, step: int, monkeypatch: pytest.MonkeyP
     place = path.with_stem(f"killed-{step}")
     cleaned_until(place, step)
     copy = copied(place, tmp_path, f"copy-{step}")
-    prove(place)
-    prove(copy)
+    verify_store(place)
+    verify_store(copy)
     with monkeypatch.context() as patch:
         reboot(patch)
-        prove(place)
+        verify_store(place)
 
 
-def test_a_cleaner_that_is_killed_leaves_a_sound_store(
-    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_killed_cleaner_leaves_a_consistent_store(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     steps = cleaned_until(path, 0)
     assert {"punch hole", "flush", "index commit", "write"} <= set(steps)
     killed_at(path, tmp_path, steps.index("punch hole") + 1, monkeypatch)
     killed_at(path, tmp_path, len(steps), monkeypatch)
 
 
-def test_a_full_disk_ends_a_cleaning_and_harms_nothing(open_store: Open, tmp_path: Path) -> None:
+def test_full_disk_stops_a_cleaning_without_damage(open_store: Open, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
     topic = store.topic("t", retention_bytes=1)
@@ -356,7 +352,7 @@ def full_above(most: int) -> Callable[[int, int, int], None]:
 # Others at work
 
 
-def test_readers_and_writers_go_on_while_the_store_is_cleaned(open_store: Open, tmp_path: Path) -> None:
+def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=SEGMENT_BYTES, durability="interval")
     topic, kept = store.topic("t", retention_bytes=3 * len(VALUE)), store.topic("kept")
     done, errors = threading.Event(), []
@@ -387,7 +383,7 @@ def test_readers_and_writers_go_on_while_the_store_is_cleaned(open_store: Open, 
     assert topic.beginning_offsets() == {0: 57}
 
 
-def test_nobody_cleans_while_the_journal_is_read(open_store: Open, tmp_path: Path) -> None:
+def test_journal_scan_blocks_the_cleaner(open_store: Open, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     store = open_store(path)
     with CleanerLock(path, shared=True, timeout=0), CleanerLock(path, shared=True, timeout=0):
@@ -397,9 +393,7 @@ def test_nobody_cleans_while_the_journal_is_read(open_store: Open, tmp_path: Pat
     clean(store)
 
 
-def test_idle_producers_of_kafka_clients_are_forgotten(
-    open_store: Open, tmp_path: Path, manual_clock: ManualClock
-) -> None:
+def test_idle_producer_ids_expire(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     """A batch is as old as the end of its segment, at least."""
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
     filler = store.topic("filler")
@@ -428,7 +422,7 @@ def test_idle_producers_of_kafka_clients_are_forgotten(
     assert not knows_producers(store)
 
 
-def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
+def test_idle_producer_ids_expire_in_an_emptied_log(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
@@ -446,7 +440,7 @@ def test_idle_producers_are_forgotten_when_no_batch_of_their_log_is_left(
     assert not knows_producers(store)
 
 
-def test_a_transactional_id_that_nobody_uses_is_forgotten_after_a_week(
+def test_unused_transactional_id_expires_after_a_week(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
     day = 86_400
@@ -538,7 +532,7 @@ def test_short_lived_writers_clean_when_they_close(tmp_path: Path, manual_clock:
     assert run(appends=True) == 2
 
 
-@pytest.mark.parametrize("step", ["_retain", "_forget_transactional_ids", "free_segments"])
+@pytest.mark.parametrize("step", ["apply_retention", "expire_transactional_ids", "free_segments"])
 def test_a_cleaning_that_fails_is_logged_and_runs_again(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture, step: str
 ) -> None:
@@ -562,9 +556,7 @@ def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_st
     assert report.freed_bytes > 0
 
 
-def test_a_store_that_grows_is_cleaned_before_it_is_time(
-    open_store: Open, tmp_path: Path, manual_clock: ManualClock
-) -> None:
+def test_growing_store_is_cleaned_early(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES)
     topic = store.topic("t", retention_bytes=0)
     for _ in range(20):
@@ -573,9 +565,7 @@ def test_a_store_that_grows_is_cleaned_before_it_is_time(
     assert topic.beginning_offsets()[0] > 0
 
 
-def test_an_emptied_log_goes_on_at_its_end_when_only_its_oldest_batches_are_still_there(
-    open_store: Open, path: Path
-) -> None:
+def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(open_store: Open, path: Path) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
     topic, filler = store.topic("t"), store.topic("filler")
     store.topic("kept").append(b"keeps the first segment")
@@ -596,7 +586,7 @@ def test_an_emptied_log_goes_on_at_its_end_when_only_its_oldest_batches_are_stil
     assert len(extents_of(path)) >= 3, "some segment was freed between others"
 
 
-def test_a_log_tells_its_end_while_its_rows_are_deleted(
+def test_log_end_offset_is_stable_while_rows_are_deleted(
     open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(segment_space, "WRITE_SECONDS", 0.0)

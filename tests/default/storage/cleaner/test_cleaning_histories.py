@@ -1,4 +1,4 @@
-"""Random histories of a store that is cleaned, held against what was written; its index is made anew now and then."""
+"""Random histories of a cleaned store with occasional index rebuilds, compared with a model."""
 
 import random
 from collections.abc import Callable
@@ -99,7 +99,7 @@ class History:
             self.store.topic("cut")
             self.written["cut"], self.starts["cut"] = [], 0
 
-    def prove(self) -> None:
+    def verify_store(self) -> None:
         report = self.store.check()
         assert report.ok, report
         for name, written in self.written.items():
@@ -124,7 +124,7 @@ def tell(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch, steps: int) -> 
     try:
         for _ in range(steps):
             history.draw.choice(history.steps)()
-        history.prove()
+        history.verify_store()
     finally:
         history.store.close()
 
@@ -137,5 +137,5 @@ def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_cleaned_store_holds_what_was_written(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cleaned_store_matches_the_model(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     tell(path, seed, monkeypatch, 60)

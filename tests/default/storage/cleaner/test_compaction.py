@@ -1,4 +1,4 @@
-"""Compaction: the latest record of each key stays under its offset, whatever else goes."""
+"""Compaction: the latest record of each key stays at its offset."""
 
 import random
 import threading
@@ -111,7 +111,7 @@ def test_the_latest_record_of_each_key_stays_under_its_offset() -> None:
     assert log.compact() == 0, "nothing is left to do"
 
 
-def test_a_tombstone_goes_some_time_after_the_first_compaction_that_kept_it() -> None:
+def test_tombstone_is_removed_after_its_delete_horizon() -> None:
     log = Log()
     log.add(keyed((b"a", b"1"), (b"a", None), (b"b", b"2")))
     log.compact(NOW)
@@ -308,7 +308,7 @@ def test_a_batch_that_cannot_be_decoded_stays_and_others_are_compacted(path: Pat
         assert "topic 't', partition 0: offsets 2 to 3" in problem
 
 
-def test_what_lies_before_a_damaged_batch_is_compacted(path: Path) -> None:
+def test_batches_before_a_damaged_one_are_compacted(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", cleanup_policy="compact")
         for number in range(5):
@@ -322,7 +322,7 @@ def test_what_lies_before_a_damaged_batch_is_compacted(path: Path) -> None:
         assert [record.value for record in topic.read(start=6)] == [b"behind"]
 
 
-def test_a_repair_takes_copies_in_place_of_what_they_were_made_of(path: Path, open_store: Open) -> None:
+def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store: Open) -> None:
     store = open_store(path)
     store.topic("t", cleanup_policy="compact", delete_retention_ms=0)
     for number in range(3):
@@ -344,7 +344,7 @@ def test_a_repair_takes_copies_in_place_of_what_they_were_made_of(path: Path, op
     assert (lost.topic, lost.first) == ("t", parse(copy.batch).base_offset), "nothing else has these records any more"
 
 
-def test_readers_and_groups_go_on_while_a_topic_is_compacted(open_store: Open, tmp_path: Path) -> None:
+def test_readers_and_groups_continue_during_compaction(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=512 * 1024, durability="interval")
     topic = store.topic("t", cleanup_policy="compact", min_cleanable_dirty_ratio=0.1, delete_retention_ms=0)
     done, errors = threading.Event(), []
@@ -384,7 +384,7 @@ def forget(store: kafkalite.Store) -> None:
         index.set_cleaned(transaction, LOG, index.Cleaned())
 
 
-def test_a_reader_that_knew_a_transaction_finds_its_records_after_compaction(open_store: Open, tmp_path: Path) -> None:
+def test_reader_with_cached_markers_finds_records_after_compaction(open_store: Open, tmp_path: Path) -> None:
     """Its control batch is gone, and its batches are plain ones by then."""
     store = open_store(tmp_path / "s")
     topic = store.topic("t", cleanup_policy="compact")
@@ -450,7 +450,7 @@ def test_compaction_gets_past_a_transaction_that_began_before_more_keys_than_fit
     assert [record.value for record in topic.read()] == [b"7", *(b"%d" % number for number in range(50, 100))]
 
 
-def test_a_marker_behind_an_open_transaction_counts(open_store: Open, tmp_path: Path) -> None:
+def test_marker_after_an_open_transaction_counts(open_store: Open, tmp_path: Path) -> None:
     """Compaction ends before the open transaction, and not what it knows of earlier ones."""
     store = open_store(tmp_path / "s")
     topic = store.topic("t", cleanup_policy="compact")

@@ -54,7 +54,7 @@ def test_an_index_is_built_while_others_append(store: Store, monkeypatch: pytest
         assert [one.offset for one in topic.read(key=record.key)][-1] == record.offset
 
 
-def test_a_build_that_was_killed_leaves_nothing_that_counts(open_store: OpenStore, path: Path) -> None:
+def test_killed_index_build_has_no_effect(open_store: OpenStore, path: Path) -> None:
     store = open_store(path)
     topic = store.topic("t")
     topic.append_many([b"1", b"2"], keys=[b"a", b"b"])
@@ -74,7 +74,7 @@ def test_a_build_that_was_killed_leaves_nothing_that_counts(open_store: OpenStor
         topic.alter(key_index=False)
 
 
-def test_keys_that_partitions_were_added_to_have_to_be_put_in_order_first(store: Store) -> None:
+def test_keys_misplaced_by_added_partitions_need_a_repartition_first(store: Store) -> None:
     topic = store.topic("t", partitions=1)
     topic.append_many([b"x"] * 20, keys=[b"%d" % number for number in range(20)])
     topic.alter(partitions=3)
@@ -106,9 +106,7 @@ def test_rows_without_effect_are_deleted(store: Store) -> None:
     assert rows(store) == 0
 
 
-def test_what_becomes_of_a_key_during_a_check_is_left_to_the_next_one(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_key_updated_during_a_check_is_skipped(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = store.topic("t", key_index=True)
     topic.append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"c"])
     differences = check._differences
@@ -124,7 +122,7 @@ def test_what_becomes_of_a_key_during_a_check_is_left_to_the_next_one(
 
 
 @pytest.mark.parametrize("key", [b"a", b"new"])
-def test_check_sees_a_row_that_is_wrong(path: Path, key: bytes) -> None:
+def test_check_detects_a_wrong_row(path: Path, key: bytes) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t", key_index=True)
         topic.append_many([b"1", b"2"], keys=[b"a", b"a"])

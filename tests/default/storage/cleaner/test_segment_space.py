@@ -14,7 +14,7 @@ from tests.default.storage.kit import copied, values
 SEGMENT_BYTES = 512 * 1024
 
 
-def test_internal_records_are_written_anew_only_where_that_frees_much_more() -> None:
+def test_internal_logs_are_rewritten_only_if_the_gain_is_large() -> None:
     sizes = {1: 1000, 2: 1000, 3: 1000}
     usage = SegmentUsage(sizes, {2: 1}, {0: {1}, 1: {1, 2}})
     assert worth_rewriting(usage, {0: 100, 1: 100}) == {0, 1}
@@ -33,7 +33,7 @@ def test_segments_with_the_fewest_live_bytes_are_moved_until_enough_is_live() ->
     assert worth_moving(sizes, dict.fromkeys(sizes, 1), 0.0) == set()
 
 
-def test_a_record_now_and_then_keeps_no_segment_of_a_busy_topic(
+def test_sparse_records_do_not_pin_the_segments_of_a_busy_topic(
     path: Path, open_store: Callable[..., kafkalite.Store], tmp_path: Path
 ) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES, durability="none")
@@ -53,9 +53,7 @@ def test_a_record_now_and_then_keeps_no_segment_of_a_busy_topic(
         assert again.check().ok
 
 
-def test_a_batch_moves_though_commits_must_be_smaller_by_now(
-    path: Path, open_store: Callable[..., kafkalite.Store]
-) -> None:
+def test_relocation_ignores_a_lowered_max_commit_bytes(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     store = open_store(path, durability="none", segment_bytes=4 << 20, cleaner_min_live_ratio=0.9)
     kept, busy = store.topic("kept", max_message_bytes=2 << 20), store.topic("busy")
     for _ in range(6):

@@ -1,4 +1,4 @@
-"""A backup is a whole store of one moment, whatever happens meanwhile; and a stale index beside it is noticed."""
+"""A backup is a consistent snapshot despite concurrent writes and faults."""
 
 import errno
 import itertools
@@ -19,7 +19,7 @@ from tests.default.storage import kit
 from tests.kit.faults import Crash, Injector, Kind, crash, failing, no_descriptor, short_then
 from tests.kit.ledger import LEDGER
 
-FAULT_CLASS = "F1"
+FAULT_CLASS = "process crashes"
 TARGETS = {"file": "copy.klite", "directory": "copy"}
 
 target_layout = pytest.mark.parametrize("target_layout", TARGETS)
@@ -49,7 +49,7 @@ def entries(path: Path) -> set[str]:
     return {entry.name for entry in path.iterdir()}
 
 
-def prove(target: Path, expected: list[bytes | None], era: int = 0) -> None:
+def verify_store(target: Path, expected: list[bytes | None], era: int = 0) -> None:
     """The backup opens without being rebuilt, and is sound; then it can be written, and is sound still."""
     assert kit.state_of(target).state is superblock.SuperblockState.SEALED
     with kafkalite.connect(target, create=False, read_only=True) as made:
@@ -67,18 +67,18 @@ def prove(target: Path, expected: list[bytes | None], era: int = 0) -> None:
 
 
 @target_layout
-def test_each_layout_goes_to_each_layout(path: Path, target: Path) -> None:
+def test_backup_converts_between_all_layouts(path: Path, target: Path) -> None:
     with filled(path, rolls=4) as store:
         made = store.backup(target)
         assert made.path == target
         assert made.segments == len(kit.extents_of(target)) > 2
         expected = kit.values(store)
         assert store.check().ok
-    prove(target, expected)
+    verify_store(target, expected)
 
 
 @target_layout
-def test_only_store_and_index_stand_there_afterwards(path: Path, target: Path, tmp_path: Path) -> None:
+def test_backup_leaves_only_store_and_index(path: Path, target: Path, tmp_path: Path) -> None:
     with filled(path) as store:
         before = entries(tmp_path)
         store.backup(target)
@@ -87,7 +87,7 @@ def test_only_store_and_index_stand_there_afterwards(path: Path, target: Path, t
         assert store.check().ok
 
 
-def test_an_empty_store_has_a_backup(path: Path, tmp_path: Path) -> None:
+def test_backup_of_an_empty_store(path: Path, tmp_path: Path) -> None:
     with kafkalite.connect(path, durability="interval") as store:
         store.backup(tmp_path / "copy.klite")
         assert store.check().ok
@@ -97,7 +97,7 @@ def test_an_empty_store_has_a_backup(path: Path, tmp_path: Path) -> None:
         assert made.check().ok
 
 
-def test_backup_is_byte_for_byte_the_journal_up_to_its_tail_and_zeros_behind(path: Path, tmp_path: Path) -> None:
+def test_backup_equals_the_journal_up_to_its_tail_then_zeros(path: Path, tmp_path: Path) -> None:
     with filled(path, rolls=3) as store:
         tail = engine_of(store).index.positions().tail
         store.topic("t").append(b"later", partition=0)  # stands behind the tail that a later seal would name
@@ -120,7 +120,7 @@ def test_backup_is_byte_for_byte_the_journal_up_to_its_tail_and_zeros_behind(pat
 
 
 @target_layout
-def test_a_recovered_store_keeps_its_eras_and_leaves_what_was_cut(
+def test_backup_of_a_recovered_store_keeps_eras_and_omits_truncated_frames(
     path: Path, target: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = filled(path, durability="none")
@@ -133,14 +133,14 @@ def test_a_recovered_store_keeps_its_eras_and_leaves_what_was_cut(
         store.backup(target)
         expected = kit.values(store)
         assert store.check().ok
-    prove(target, expected, era=1)
+    verify_store(target, expected, era=1)
     rebuilt = kit.copied(target, tmp_path, "rebuilt")  # without its index: the journal alone says the same
     with kafkalite.connect(rebuilt) as again:
         assert kit.values(again)[: len(expected)] == expected
         assert again.check().ok
 
 
-def test_it_is_reserved_not_written_where_the_store_is(path: Path, tmp_path: Path) -> None:
+def test_backup_preallocates_space_like_its_source(path: Path, tmp_path: Path) -> None:
     """A `none` store only reserves its segments: its backup does the same."""
     with filled(path, durability="none") as store, Injector(crash(), 0) as fault:
         store.backup(tmp_path / "copy.klite")
@@ -154,18 +154,18 @@ def test_it_is_reserved_not_written_where_the_store_is(path: Path, tmp_path: Pat
 
 
 @target_layout
-def test_what_is_not_flushed_yet_is_in_it_over_several_segments(path: Path, target: Path) -> None:
+def test_backup_includes_unflushed_data_of_several_segments(path: Path, target: Path) -> None:
     with filled(path, rolls=4, durability="none") as store:
         positions = engine_of(store).index.positions()
         assert segment.number_of(positions.durable) < segment.number_of(positions.tail)
         expected = kit.values(store)
         store.backup(target)
         assert store.check().ok
-    prove(target, expected)
+    verify_store(target, expected)
 
 
 @pytest.mark.parametrize("which", [0, -1])
-def test_what_was_not_flushed_and_is_damaged_makes_no_backup(path: Path, tmp_path: Path, which: int) -> None:
+def test_damaged_unflushed_data_fails_the_backup(path: Path, tmp_path: Path, which: int) -> None:
     """After a failed flush the page cache may give other bytes: a backup must not seal them."""
     store = filled(path, rolls=3, durability="none")
     durable = engine_of(store).index.positions().durable
@@ -179,7 +179,7 @@ def test_what_was_not_flushed_and_is_damaged_makes_no_backup(path: Path, tmp_pat
     store.close()
 
 
-def test_a_store_whose_flush_failed_can_still_be_saved(path: Path, tmp_path: Path) -> None:
+def test_backup_works_after_a_failed_flush(path: Path, tmp_path: Path) -> None:
     store = filled(path)
     with kit.Fault(0) as fault:
 
@@ -216,7 +216,7 @@ def test_a_damaged_segment_that_is_too_short_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_directory", [True, False])
-def test_a_target_that_comes_to_be_meanwhile_is_left_alone(tmp_path: Path, is_directory: bool) -> None:
+def test_target_created_concurrently_is_not_overwritten(tmp_path: Path, is_directory: bool) -> None:
     target = tmp_path / ("copy" if is_directory else "copy.klite")
     with filled(tmp_path / "s.klite") as store:
 
@@ -236,7 +236,7 @@ def test_a_target_that_comes_to_be_meanwhile_is_left_alone(tmp_path: Path, is_di
 
 
 @pytest.mark.parametrize("name", ["copy", "copy.klite"])
-def test_a_target_that_comes_to_be_at_the_very_last_step_is_left_alone(tmp_path: Path, name: str) -> None:
+def test_target_created_at_the_last_step_is_not_overwritten(tmp_path: Path, name: str) -> None:
     target = tmp_path / name
     with filled(tmp_path / "s.klite") as store:
 
@@ -254,7 +254,7 @@ def test_a_target_that_comes_to_be_at_the_very_last_step_is_left_alone(tmp_path:
         assert other.check().ok
 
 
-def test_what_an_unfinished_backup_left_is_not_taken_over(path: Path, tmp_path: Path) -> None:
+def test_leftovers_of_an_unfinished_backup_are_not_reused(path: Path, tmp_path: Path) -> None:
     rubbish = tmp_path / "copy-unfinished" / "store"
     rubbish.mkdir(parents=True)
     (rubbish.parent / "backup-lock").write_text("")
@@ -267,10 +267,10 @@ def test_what_an_unfinished_backup_left_is_not_taken_over(path: Path, tmp_path: 
         assert store.check().ok
     assert not rubbish.parent.exists()
     assert not (tmp_path / "copy" / f"{99:020d}.segment").exists()
-    prove(tmp_path / "copy", expected)
+    verify_store(tmp_path / "copy", expected)
 
 
-def test_a_directory_of_that_name_with_something_else_in_it_is_left_alone(tmp_path: Path) -> None:
+def test_foreign_staging_directory_is_not_touched(tmp_path: Path) -> None:
     other = tmp_path / "copy-unfinished" / "store of mine"
     other.mkdir(parents=True)
     with filled(tmp_path / "s.klite") as store:
@@ -295,7 +295,7 @@ def test_renaming_replaces_nothing_even_at_the_last_moment(tmp_path: Path, monke
     assert (tmp_path / "three").read_text() == "one"
 
 
-def test_the_index_of_a_store_that_is_gone_does_not_stand_in_the_way(tmp_path: Path) -> None:
+def test_orphaned_index_at_the_target_is_replaced(tmp_path: Path) -> None:
     with filled(tmp_path / "gone.klite", rolls=1):
         pass
     (tmp_path / "gone.klite").unlink()
@@ -303,11 +303,11 @@ def test_the_index_of_a_store_that_is_gone_does_not_stand_in_the_way(tmp_path: P
         store.backup(tmp_path / "gone.klite")
         expected = kit.values(store)
         assert store.check().ok
-    prove(tmp_path / "gone.klite", expected)
+    verify_store(tmp_path / "gone.klite", expected)
 
 
 @pytest.mark.parametrize("failure", [errno.EXDEV, errno.EOPNOTSUPP, 0])
-def test_where_the_kernel_cannot_copy_memory_does(
+def test_copy_falls_back_to_read_and_write(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: int
 ) -> None:
     def refuse(*arguments: object) -> int:
@@ -320,7 +320,7 @@ def test_where_the_kernel_cannot_copy_memory_does(
         store.backup(tmp_path / "copy.klite")
         expected = kit.values(store)
         assert store.check().ok
-    prove(tmp_path / "copy.klite", expected)
+    verify_store(tmp_path / "copy.klite", expected)
 
 
 # Faults
@@ -337,9 +337,7 @@ def strike(store: kafkalite.Store, target: Path, kind: Kind, at: int) -> tuple[I
 
 
 @pytest.mark.parametrize(("source", "name"), [("s.klite", "copy"), ("s", "copy.klite")])
-def test_killed_at_any_step_there_is_a_whole_backup_or_none_and_the_next_one_succeeds(
-    tmp_path: Path, source: str, name: str
-) -> None:
+def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, source: str, name: str) -> None:
     target = tmp_path / name
     with filled(tmp_path / source, rolls=1) as store:
         expected = kit.values(store)
@@ -382,7 +380,7 @@ def remove(target: Path) -> None:
     ],
     ids=lambda given: getattr(given, "name", given),
 )
-def test_an_error_at_any_step_is_one_of_the_table_and_leaves_no_target(tmp_path: Path, kind: Kind, name: str) -> None:
+def test_error_at_any_step_is_a_kafkalite_error_and_leaves_no_target(tmp_path: Path, kind: Kind, name: str) -> None:
     target = tmp_path / name
     with filled(tmp_path / "s.klite", rolls=1) as store:
         expected = kit.values(store)

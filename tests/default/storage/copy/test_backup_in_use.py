@@ -1,4 +1,4 @@
-"""`Store.backup` as its users meet it: beside writers, out of every kind of store, and what it refuses."""
+"""`Store.backup`: with concurrent writers, from every layout, and with invalid targets."""
 
 import itertools
 import shutil
@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite.errors import ClosedError, ConfigError, NotAStoreError, StoreExistsError
 
 
-def test_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
+def test_backup_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
     with kafkalite.connect(layout) as store:
         store.topic("t", partitions=2).append_many(
             [b"a", None, b"c"], keys=[b"k", b"l", None], headers=[{"h": b"1"}] * 3
@@ -25,7 +25,7 @@ def test_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
             assert copy.check().ok
 
 
-def test_all_that_happened_later_is_not_in_it(tmp_path: Path) -> None:
+def test_backup_excludes_later_commits(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         store.topic("t").append(b"before")
 
@@ -62,7 +62,7 @@ def test_a_topic_that_grows_meanwhile_is_copied_as_it_was(tmp_path: Path) -> Non
         assert copy.check().ok
 
 
-def test_settings_topics_and_what_producers_may_repeat_come_along(tmp_path: Path) -> None:
+def test_backup_keeps_settings_topics_and_producer_state(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite", durability="interval", segment_bytes=1 << 20) as store:
         store.topic("t", partitions=3, retention_ms=5000)
         store.delete_topic(store.topic("gone").name)
@@ -116,7 +116,7 @@ def test_an_existing_target_is_refused_and_left_alone(tmp_path: Path, kind: str)
 
 
 @pytest.mark.needs("symlinks")
-def test_a_link_to_nowhere_is_followed_as_connect_does(tmp_path: Path) -> None:
+def test_dangling_link_is_followed_as_by_connect(tmp_path: Path) -> None:
     (tmp_path / "link.klite").symlink_to(tmp_path / "real.klite")
     with kafkalite.connect(tmp_path / "s.klite") as store:
         assert store.backup(tmp_path / "link.klite").path == tmp_path / "real.klite"
@@ -126,7 +126,7 @@ def test_a_link_to_nowhere_is_followed_as_connect_does(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("target", ["", ":memory:", "kafka://host:9092"])
-def test_what_is_no_path_is_refused(tmp_path: Path, target: str) -> None:
+def test_invalid_target_is_rejected(tmp_path: Path, target: str) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         with pytest.raises(ConfigError, match="a backup cannot go to"):
             store.backup(target)
@@ -164,7 +164,7 @@ def test_progress_rises_to_the_end(tmp_path: Path) -> None:
         assert store.check().ok
 
 
-def test_who_is_told_of_the_progress_may_end_it(tmp_path: Path) -> None:
+def test_progress_callback_can_abort_the_backup(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
 
         def interrupt(done: int, total: int) -> None:
@@ -177,7 +177,7 @@ def test_who_is_told_of_the_progress_may_end_it(tmp_path: Path) -> None:
         assert store.check().ok
 
 
-def test_a_closed_store_has_none(tmp_path: Path) -> None:
+def test_backup_of_a_closed_store_fails(tmp_path: Path) -> None:
     store = kafkalite.connect(tmp_path / "s.klite")
     store.close()
     with pytest.raises(ClosedError):
@@ -187,7 +187,7 @@ def test_a_closed_store_has_none(tmp_path: Path) -> None:
         assert store.check().ok
 
 
-def test_a_store_opened_for_reading_has_one(tmp_path: Path) -> None:
+def test_backup_of_a_read_only_store(tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         store.topic("t").append(b"a")
     with kafkalite.connect(tmp_path / "s.klite", read_only=True) as store:

@@ -1,4 +1,4 @@
-"""Backups restored: by copying, moving and opening them, with what may lie around."""
+"""Restoring backups by copying, moving and opening them, also next to stale files."""
 
 import shutil
 from pathlib import Path
@@ -13,10 +13,10 @@ from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage import kit
-from tests.default.storage.copy.test_backup import era_of, filled, prove
+from tests.default.storage.copy.test_backup import era_of, filled, verify_store
 from tests.kit.forks import until
 
-FAULT_CLASS = "F1"
+FAULT_CLASS = "process crashes"
 TARGETS = {"file": "copy.klite", "directory": "copy"}
 
 target_layout = pytest.mark.parametrize("target_layout", TARGETS)
@@ -68,7 +68,7 @@ def test_a_stale_index_in_a_restored_directory_is_noticed_and_newer_segments_do_
     restored(path, expected)
 
 
-def test_an_index_with_another_end_beside_the_backup_is_noticed_though_its_inode_fits(tmp_path: Path) -> None:
+def test_index_with_another_tail_is_detected_despite_its_inode(tmp_path: Path) -> None:
     """An inode number is given out again: the seal's position and chain decide."""
     path, target = tmp_path / "s.klite", tmp_path / "copy.klite"
     expected = went_on(path, target)
@@ -87,10 +87,10 @@ def test_backup_moved_with_its_index_is_trusted_and_copied_alone_is_rebuilt(tmp_
     (tmp_path / "moved").mkdir()
     target.rename(tmp_path / "moved" / "m.klite")
     Path(f"{target}-index").rename(tmp_path / "moved" / "m.klite-index")
-    prove(tmp_path / "moved" / "m.klite", expected)
+    verify_store(tmp_path / "moved" / "m.klite", expected)
 
 
-def test_backup_opens_where_nothing_may_be_written(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_opens_without_write_permission(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with filled(path) as store:
         store.backup(tmp_path / "copy")
         expected = kit.values(store)
@@ -102,7 +102,7 @@ def test_backup_opens_where_nothing_may_be_written(path: Path, tmp_path: Path, m
         made.backup(tmp_path / "copy of the copy.klite")
         assert made.check().ok
     monkeypatch.undo()
-    prove(tmp_path / "copy of the copy.klite", expected)
+    verify_store(tmp_path / "copy of the copy.klite", expected)
 
 
 def test_either_superblock_of_a_backup_may_be_lost(tmp_path: Path) -> None:
@@ -126,9 +126,7 @@ def test_schema_of_the_index_is_the_one_that_was_copied(tmp_path: Path) -> None:
         assert store.check().ok
 
 
-def test_the_lock_is_found_again_when_the_place_vanishes_in_between(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lock_is_retried_if_the_staging_directory_vanishes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A backup that ends just now takes its directory away between our making it and our opening the lock."""
     opened = disk.open_file
     vanished: list[Path] = []
@@ -146,4 +144,4 @@ def test_the_lock_is_found_again_when_the_place_vanishes_in_between(
         expected = kit.values(store)
         assert store.check().ok
     until(lambda: not Path(f"{vanished[0].parent}").exists(), "the place beside to be gone")
-    prove(tmp_path / "copy.klite", expected)
+    verify_store(tmp_path / "copy.klite", expected)

@@ -1,4 +1,4 @@
-"""Checkpoints: recovery goes on from one, and arrives where a whole scan does, whatever became of it meanwhile."""
+"""Checkpoints: recovery from one gives the same index as a full scan."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -88,7 +88,7 @@ def life(store: kafkalite.Store, name: str) -> None:
     store.delete_topic(gone.name)
 
 
-def test_recovery_goes_on_from_a_checkpoint(
+def test_recovery_resumes_from_a_checkpoint(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:
     store = kafkalite.connect(path)
@@ -109,7 +109,7 @@ def test_recovery_goes_on_from_a_checkpoint(
     assert recoveries == [True, True]
 
 
-def test_what_was_deleted_stays_so_where_only_the_cleaner_knows_it(
+def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:
     """The records that deleted a group and a topic are gone as well, with their segments."""
@@ -150,7 +150,7 @@ def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: P
         assert checkpoint.is_due(engine.index, engine.current_location())
 
 
-def test_what_lies_before_a_checkpoint_is_not_read(
+def test_journal_before_a_checkpoint_is_not_read(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:
     """So damage there is found where it is read, as in a store that was closed."""
@@ -220,7 +220,7 @@ def test_a_checkpoint_of_another_journal_is_not_used(
     assert recoveries == [False]
 
 
-def test_killed_at_any_step_it_leaves_the_last_checkpoint_or_the_new_one(
+def test_killed_checkpoint_leaves_the_old_or_the_new_one(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:
     expected: list[bytes] = []
@@ -266,7 +266,7 @@ def test_others_read_and_append_while_the_index_is_copied(path: Path) -> None:
 
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
-def test_one_is_taken_when_the_journal_has_grown_unless_it_is_never_flushed(
+def test_checkpoint_is_taken_after_growth_unless_durability_is_none(
     path: Path, monkeypatch: pytest.MonkeyPatch, durability: Literal["commit", "none"], manual_clock: ManualClock
 ) -> None:
     monkeypatch.setattr(checkpoint, "MIN_GROWTH", 3 << 20)

@@ -1,4 +1,4 @@
-"""The index: looking up ends, batches and times, against models that are too simple to be wrong."""
+"""The index: lookups of end offsets, batches and timestamps, compared with simple models."""
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
@@ -62,9 +62,7 @@ def logs(draw: st.DrawFn) -> Log:
 
 @given(logs(), st.integers(0, 60), st.integers(-6, 31), st.booleans())
 @settings(max_examples=150)
-def test_look_ups_agree_with_walking_over_everything(
-    environment: Index, log: Log, offset: int, stamp: int, crowded: bool
-) -> None:
+def test_lookups_match_a_linear_scan(environment: Index, log: Log, offset: int, stamp: int, crowded: bool) -> None:
     rows = log.rows
     with environment.begin(write=True) as transaction:
         fill(transaction, LOG, rows)
@@ -98,7 +96,7 @@ def _holds_the_first_record_since(
         assert found == rows[bisect_left([row.last_offset for row in rows], first)]
 
 
-def test_a_log_without_batches_ends_where_its_row_says(environment: Index) -> None:
+def test_end_offset_of_an_empty_log_comes_from_its_row(environment: Index) -> None:
     with environment.begin(write=True) as transaction:
         transaction.put(index.LOG_KEY.pack(index.LOG, LOG), index.LOG_ROW.pack(40, 41, 7))
         assert index.log_bounds(transaction, LOG) == (40, 41)
@@ -130,7 +128,7 @@ def test_the_first_and_the_last_log_and_offset(environment: Index, log_id: int) 
         transaction.abort()
 
 
-def test_the_tables_after_the_batches_are_not_walked_into(environment: Index) -> None:
+def test_batch_lookups_stay_within_their_table(environment: Index) -> None:
     with environment.begin(write=True) as transaction:
         for table in range(9):
             transaction.put(bytes([table]) + b"\xff" * 12, b"\0" * 60)
@@ -181,7 +179,7 @@ def test_a_hundred_thousand_partitions_of_which_few_are_used(path: Path) -> None
         assert store.check().ok
 
 
-def test_a_failure_of_lmdb_says_what_to_do(environment: Index, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lmdb_failure_has_a_hint(environment: Index, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(StoreFailedError, match="open it again"):
         environment.write(Mock(side_effect=lmdb.CorruptedError("page")))
     with pytest.raises(StoreFullError, match="ulimit -v"):
@@ -191,7 +189,7 @@ def test_a_failure_of_lmdb_says_what_to_do(environment: Index, monkeypatch: pyte
         environment.write(Mock(side_effect=lmdb.DiskError("input/output error")))
 
 
-def test_what_is_not_an_index_is_refused(tmp_path: Path) -> None:
+def test_invalid_index_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "index").write_bytes(b"no index" * 1024)
     with pytest.raises(StoreFailedError, match="index"):
         Index(tmp_path / "index")

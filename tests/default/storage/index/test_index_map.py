@@ -80,7 +80,7 @@ def test_a_restored_checkpoint_grows(path: Path) -> None:
         assert len(list(index.rows(transaction, index.KEYS))) == len(KEYS)
 
 
-def test_opening_does_not_lengthen_the_file_or_end_its_trust(path: Path) -> None:
+def test_opening_keeps_the_index_length_and_trust(path: Path) -> None:
     with kafkalite.connect(path, durability="none") as store:
         store.topic("t", key_index=True).append_many(KEYS, keys=KEYS)
         era = engine_of(store).positions().era
@@ -120,7 +120,7 @@ def test_without_address_space_a_commit_fails_and_the_store_stays_usable(
         assert store.check().ok
 
 
-def test_a_store_whose_map_is_lost_says_so_and_opens_again(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_map_raises_and_the_store_reopens(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(path)
     topic = store.topic("t", key_index=True)
     topic.append(b"", key=KEYS[0])

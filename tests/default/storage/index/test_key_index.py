@@ -18,7 +18,7 @@ def latest(engine: Engine, key: bytes) -> int:
         return key_index.latest(transaction, LOG, key)
 
 
-def test_no_two_keys_have_one_row() -> None:
+def test_distinct_keys_have_distinct_rows() -> None:
     long = [b"x" * MAX_KEY_BYTES + ending for ending in (b"", b"a", b"b", b"a" * 10_000)]
     rows = [row_key(LOG, key) for key in long]
     crafted = [row[5:] for row in rows]  # a user's key that looks like the row of another
@@ -26,7 +26,7 @@ def test_no_two_keys_have_one_row() -> None:
     assert max(map(len, rows)) < 511, "LMDB takes no longer ones"
 
 
-def test_the_last_record_of_a_key_counts_within_a_batch_and_behind_it(engine: Engine) -> None:
+def test_last_record_of_a_key_wins_within_and_across_batches(engine: Engine) -> None:
     topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1", b"2", b"3", None], keys=[b"a", None, b"a", b"b"], base_timestamp=0)
     engine.append([Append(LOG, batch, topic)])
@@ -35,7 +35,7 @@ def test_the_last_record_of_a_key_counts_within_a_batch_and_behind_it(engine: En
     assert latest(engine, b"a") == 10
 
 
-def test_a_transaction_that_is_decided_later_is_refused(engine: Engine) -> None:
+def test_transactional_batch_is_rejected(engine: Engine) -> None:
     topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1"], keys=[b"a"], base_timestamp=0, attributes=TRANSACTIONAL, producer_id=1)
     with pytest.raises(UnsupportedError, match="key_index=True does not accept transactions from Kafka clients"):
@@ -50,7 +50,7 @@ def test_a_topic_without_the_setting_has_no_rows(engine: Engine) -> None:
         assert list(index.rows(transaction, index.KEYS)) == []
 
 
-def test_each_table_of_the_index_has_a_byte_of_its_own() -> None:
+def test_table_prefixes_are_unique() -> None:
     tables = [
         value for name, value in vars(index).items() if type(value) is bytes and len(value) == 1 and name != "COPY"
     ]

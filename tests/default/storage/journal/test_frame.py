@@ -1,4 +1,4 @@
-"""Frames: each can be checked alone; nothing that is not exactly what was written there passes."""
+"""Frames: their layout, and the detection of any change."""
 
 from pathlib import Path
 from struct import pack_into
@@ -23,13 +23,13 @@ def encoded(position: int = AT, previous: int = 77, flags: int = frame.COMMIT, l
     return head + BATCH.payload + frame.PADDING[BATCH.size % frame.ALIGNMENT]
 
 
-def test_the_bytes_of_version_1() -> None:
+def test_version_1_layout() -> None:
     end, _ = frame.encode_end(DURABLE, 77, AT)
     text = f"a batch\n{hexdump(encoded())}the end of a segment\n{hexdump(end)}"
     golden.compare(Path(__file__).parent / "golden" / "frame.hex", text)
 
 
-def test_what_is_written_is_read() -> None:
+def test_round_trip() -> None:
     data = encoded()
     found = frame.decode(data, 0, AT)
     assert found is not None
@@ -41,7 +41,7 @@ def test_what_is_written_is_read() -> None:
     assert bytes(frame.batch_of(data[: frame.HEADER_SIZE + found.length], AT, 16) or b"") == found.batch
 
 
-def test_an_end_is_a_commit_of_nothing() -> None:
+def test_end_frame_is_an_empty_commit() -> None:
     data, chain = frame.encode_end(DURABLE, 77, AT)
     found = frame.decode(data, 0, AT)
     assert found == (AT, frame.END, frame.COMMIT, 0, 0, DURABLE, 77, chain, b"")
@@ -64,19 +64,19 @@ def test_every_flipped_bit_is_detected(kind: str) -> None:
     assert frame.decode(bytes(data), 0, AT) is not None
 
 
-def test_every_shorter_piece_is_none() -> None:
+def test_truncated_frame_is_rejected() -> None:
     data = encoded()
     for size in range(frame.HEADER_SIZE + BATCH.size):
         assert frame.decode(data[:size], 0, AT) is None, size
 
 
 @pytest.mark.parametrize("position", [AT + 8, AT - 8, segment.position_of(4, 4096), 0])
-def test_a_frame_that_lies_elsewhere_does_not_pass(position: int) -> None:
+def test_frame_at_another_position_is_rejected(position: int) -> None:
     assert frame.decode(encoded(), 0, position) is None
     assert frame.batch_of(encoded()[: frame.HEADER_SIZE + BATCH.size], position, 16) is None
 
 
-def test_a_frame_of_another_log_is_not_that_batch() -> None:
+def test_frame_of_another_log_is_rejected() -> None:
     data = encoded()[: frame.HEADER_SIZE + BATCH.size]
     assert frame.batch_of(data, AT, 17) is None
 
@@ -103,14 +103,14 @@ def test_an_unknown_kind_is_refused_only_if_it_must_be_understood(flags: int) ->
 
 
 @pytest.mark.parametrize("length", [1, 60, 2**31, 2**32 - 1])
-def test_a_length_that_cannot_be_is_none_without_reading_it(length: int) -> None:
+def test_impossible_length_is_rejected_without_reading(length: int) -> None:
     data = bytearray(encoded())
     pack_into(">I", data, 12, length)
     assert frame.decode(bytes(data), 0, AT) is None
 
 
 @given(st.binary(max_size=200), st.integers(0, 2**63))
-def test_other_bytes_never_pass(data: bytes, position: int) -> None:
+def test_arbitrary_bytes_are_rejected(data: bytes, position: int) -> None:
     assert frame.decode(frame.MAGIC + data, 0, position) is None
 
 

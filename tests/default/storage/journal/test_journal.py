@@ -71,7 +71,7 @@ def test_frames_are_read_where_they_were_written(written: Written) -> None:
     assert list(written.journal.search(start)) == found
 
 
-def test_frames_end_where_one_does_not_follow(written: Written) -> None:
+def test_iteration_stops_at_a_broken_chain(written: Written) -> None:
     start, chain = written.at, written.chain
     first, second, third = (written.put(b"x") for _ in range(3))
     assert [one.position for one in written.journal.frames(start, chain)] == [first, second, third]
@@ -82,7 +82,7 @@ def test_frames_end_where_one_does_not_follow(written: Written) -> None:
     assert [one.position for one in written.journal.search(start)] == [first, third]
 
 
-def test_an_end_ends_a_segment_though_bytes_follow(written: Written) -> None:
+def test_end_frame_ends_a_segment_despite_later_bytes(written: Written) -> None:
     start, chain = written.at, written.chain
     written.put(b"before")
     stale, after = written.at + frame.HEADER_SIZE, written.chain
@@ -93,7 +93,7 @@ def test_an_end_ends_a_segment_though_bytes_follow(written: Written) -> None:
     assert [one.kind for one in written.journal.frames(start, chain)] == [frame.BATCH, frame.END]
 
 
-def test_a_value_that_holds_frames_is_not_searched_into(written: Written) -> None:
+def test_search_skips_frames_embedded_in_a_value(written: Written) -> None:
     start = written.at
     inner = b"".join(frame.encode_end(2**62, written.chain, written.at + shift)[0] for shift in range(0, 800, 8))
     outer = written.put(bytes(3), inner)
@@ -102,7 +102,7 @@ def test_a_value_that_holds_frames_is_not_searched_into(written: Written) -> Non
     assert list(written.journal.search(start)) == []
 
 
-def test_a_flush_covers_every_segment_between(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_covers_every_segment_in_the_range(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     flushed: list[tuple[int, int]] = []
     start = written.at
     written.put(b"1")
@@ -115,7 +115,7 @@ def test_a_flush_covers_every_segment_between(written: Written, monkeypatch: pyt
     assert len(set(flushed)) == len(flushed) == (3 if is_directory else 1)
 
 
-def test_what_is_written_again_is_what_was_there(written: Written) -> None:
+def test_rewrite_preserves_the_bytes(written: Written) -> None:
     start, chain = written.at, written.chain
     written.put(b"a" * 100)
     written.roll()
@@ -154,14 +154,14 @@ def test_short_writes_are_continued(written: Written, monkeypatch: pytest.Monkey
     assert [one.position for one in written.journal.frames(start, chain)] == [position]
 
 
-def test_more_buffers_than_the_system_takes_at_once(written: Written) -> None:
+def test_more_buffers_than_iov_max(written: Written) -> None:
     pieces = [bytes([number % 256]) * (number % 3) for number in range(5000)]
     written.journal.write(written.at, pieces, sum(map(len, pieces)))
     whole = b"".join(pieces)
     assert written.journal.read(written.at, len(whole)) == whole
 
 
-def test_a_file_shrunk_under_its_map_is_an_error_and_not_a_dead_process(written: Written, path: Path) -> None:
+def test_file_truncated_under_its_map_raises_instead_of_crashing(written: Written, path: Path) -> None:
     position = written.put(b"value")
     assert written.journal.frame(position, batch(b"value").size)
     file = path if path.is_file() else path / f"{1:020d}.segment"
@@ -176,7 +176,7 @@ def test_a_file_shrunk_under_its_map_is_an_error_and_not_a_dead_process(written:
 @pytest.mark.parametrize(
     ("position", "length"), [(segment.position_of(9, 96), 8), (segment.position_of(1, FIRST_SIZE - 4), 8)]
 )
-def test_reading_what_is_not_there_is_an_error(written: Written, position: int, length: int) -> None:
+def test_reading_a_missing_range_is_an_error(written: Written, position: int, length: int) -> None:
     with pytest.raises(CorruptRecordError, match="segment"):
         written.journal.read(position, length)
 

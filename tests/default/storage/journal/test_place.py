@@ -30,7 +30,7 @@ def test_a_suffix_makes_a_file_and_a_separator_a_directory(tmp_path: Path, targe
     assert isinstance(place.segments(bytes(16)), DirectorySegments if is_directory else SingleFileSegments)
 
 
-def test_what_exists_decides(tmp_path: Path) -> None:
+def test_existing_path_determines_the_layout(tmp_path: Path) -> None:
     (tmp_path / "v1.2").mkdir()
     (tmp_path / "store").touch()
     assert resolve(tmp_path / "v1.2").is_directory
@@ -65,7 +65,7 @@ def test_two_names_of_a_store_are_one_place(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("address", ["localhost:9092", "kafka-1.example.com:9092,kafka-2.example.com:9092"])
-def test_the_address_of_a_cluster_is_no_path_unless_it_exists(
+def test_cluster_address_is_rejected_unless_the_path_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, address: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -1,4 +1,4 @@
-"""Replacing a store: whoever comes upon an unfinished replacement finds the old store or the new one."""
+"""Replacing a store: after an unfinished replacement, every process finds the old store or the new one."""
 
 import os
 import shutil
@@ -111,7 +111,7 @@ def test_others_wait_while_the_stores_own_locks_are_released(place: Place, step:
 
 
 @pytest.mark.parametrize("step", ["rename s.db", "rename s.db.replacing", None])
-def test_a_replacement_that_begins_after_connect_has_looked_for_one(
+def test_replacement_that_starts_during_connect(
     place: Place, monkeypatch: pytest.MonkeyPatch, step: str | None
 ) -> None:
     open_file = opening._open_file
@@ -139,7 +139,7 @@ def test_a_second_repair_that_waited_for_the_lock_gives_up(place: Place, monkeyp
         kafkalite.repair(place.path)
 
 
-def test_a_user_who_may_not_finish_it_is_told_so(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finishing_without_permission_raises_permission_error(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: str) -> None:
         raise PermissionError(13, "Permission denied")
 

@@ -20,11 +20,11 @@ EXAMPLE = Header(bytes(range(16)), 3, FIRST_SIZE, 2, 1_357_041_600_000, 2 << 32 
 CHECKED = 88
 
 
-def test_the_bytes_of_version_1() -> None:
+def test_version_1_layout() -> None:
     golden.compare(Path(__file__).parent / "golden" / "segment.hex", hexdump(EXAMPLE.encode()))
 
 
-def test_what_is_written_is_read() -> None:
+def test_round_trip() -> None:
     assert decode_header(EXAMPLE.encode() + b"frames") == EXAMPLE
     assert len(EXAMPLE.encode()) == HEADER_SIZE
 
@@ -38,12 +38,12 @@ def test_every_flipped_bit_is_detected() -> None:
             data[at] ^= 1 << bit
 
 
-def test_the_eight_bytes_behind_the_checksum_say_nothing() -> None:
+def test_checksum_does_not_cover_the_mark() -> None:
     assert decode_header(EXAMPLE.encode()[:CHECKED] + b"\xff" * 8) == EXAMPLE
 
 
 @pytest.mark.parametrize("size", [0, 8, CHECKED - 1, HEADER_SIZE - 1])
-def test_a_shorter_piece_is_no_header(size: int) -> None:
+def test_truncated_header_is_rejected(size: int) -> None:
     assert decode_header(EXAMPLE.encode()[:size]) is None
 
 
@@ -66,7 +66,7 @@ def test_a_segment_has_room_for_what_it_is_made_for(current: int, needed: int, g
     assert size >= FIRST_SIZE
 
 
-def test_segments_double_up_to_the_greatest() -> None:
+def test_segment_size_doubles_up_to_the_maximum() -> None:
     sizes = [FIRST_SIZE]
     for _ in range(8):
         sizes.append(segment.next_size(sizes[-1], 0, 64 * MIB))
@@ -100,14 +100,14 @@ def test_segments_are_prepared_begun_and_found(segments: Segments, zeros: bool) 
     assert all(extent.header for extent in found)
 
 
-def test_a_prepared_segment_reads_as_zeros_and_is_none_yet(segments: Segments) -> None:
+def test_prepared_segment_is_zeroed_and_has_no_header(segments: Segments) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     assert [extent for extent in segments.extents() if extent.header] == []
     fd, start, _held = segments.open(1, write=False)
     assert disk.read(fd, FIRST_SIZE, start) == bytes(FIRST_SIZE)
 
 
-def test_an_unfinished_preparation_is_gone_over(segments: Segments, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_preparation_is_overwritten(segments: Segments, monkeypatch: pytest.MonkeyPatch) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     begin(segments, 1)
     monkeypatch.setattr(disk, "on_step", _raise_at_flush)
@@ -172,7 +172,7 @@ def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
     ]  # fmt: skip
 
 
-def test_a_header_of_another_store_is_none(segments: Segments) -> None:
+def test_header_of_another_store_is_rejected(segments: Segments) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     fd, start, _held = segments.open(1, write=True)
     native.pwritev(fd, [EXAMPLE._replace(number=1, store_id=bytes(16)).encode()], start)

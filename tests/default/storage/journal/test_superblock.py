@@ -1,4 +1,4 @@
-"""The superblock: what a torn write, a flipped bit and a newer version look like to who opens the store."""
+"""The superblock: torn writes, bit flips and newer format versions."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -42,12 +42,12 @@ def fd(tmp_path: Path) -> Iterator[int]:
     disk.close(found)
 
 
-def test_the_bytes_of_version_1() -> None:
+def test_version_1_layout() -> None:
     golden.compare(Path(__file__).parent / "golden" / "superblock.hex", hexdump(superblock.encode(EXAMPLE)))
 
 
 @pytest.mark.parametrize("state", SuperblockState)
-def test_what_is_written_is_read(fd: int, state: SuperblockState) -> None:
+def test_round_trip(fd: int, state: SuperblockState) -> None:
     superblock.write(fd, EXAMPLE._replace(state=state))
     assert superblock.read(fd, "it") == EXAMPLE._replace(state=state)
 
@@ -70,7 +70,7 @@ def test_every_flipped_bit_of_a_slot_is_detected() -> None:
     assert superblock.decode(bytes(slot)) == EXAMPLE
 
 
-def test_every_torn_write_leaves_the_generation_before(fd: int) -> None:
+def test_torn_write_leaves_the_previous_generation(fd: int) -> None:
     old, new = EXAMPLE, EXAMPLE._replace(generation=8, tail=0)
     superblock.write(fd, old)
     superblock.write(fd, old._replace(generation=6))
@@ -82,7 +82,7 @@ def test_every_torn_write_leaves_the_generation_before(fd: int) -> None:
         native.pwritev(fd, [before], 0)
 
 
-def test_slots_are_written_in_turn_and_the_later_one_counts(fd: int) -> None:
+def test_slots_alternate_and_the_newer_one_wins(fd: int) -> None:
     for generation in range(1, 6):
         superblock.write(fd, EXAMPLE._replace(generation=generation))
         found = superblock.read(fd, "it")
@@ -92,7 +92,7 @@ def test_slots_are_written_in_turn_and_the_later_one_counts(fd: int) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, SLOT_SIZE, SIZE, 3 * SIZE])
-def test_nothing_but_zeros_is_an_unfinished_creation(fd: int, size: int) -> None:
+def test_all_zeros_is_an_unfinished_creation(fd: int, size: int) -> None:
     native.pwritev(fd, [bytes(size)], 0)
     assert superblock.read(fd, "it") is None
 

@@ -36,7 +36,7 @@ def store(path: Path) -> Iterator[kafkalite.Store]:
     abandon(found)
 
 
-def test_what_was_looked_at_is_counted(store: kafkalite.Store) -> None:
+def test_report_counts_what_was_checked(store: kafkalite.Store) -> None:
     report = store.check()
     assert report.ok
     assert (report.segments, report.frames, report.records) == (1, 5, 6)
@@ -60,7 +60,7 @@ def rows_of(store: kafkalite.Store, table: bytes) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("table", [index.BATCHES, index.PRODUCERS, index.TOPICS, index.SEGMENTS, index.CATALOG])
-def test_a_row_that_is_missing_changed_or_invented_is_found(store: kafkalite.Store, table: bytes) -> None:
+def test_missing_changed_or_extra_row_is_found(store: kafkalite.Store, table: bytes) -> None:
     name = check.TABLE_NAMES[table]
     key, value = rows_of(store, table)[0]
     change(store, key, None)
@@ -102,7 +102,7 @@ def _set(store: kafkalite.Store, positions: Positions) -> None:
     change(store, index.POSITIONS, index.POSITIONS_ROW.pack(*positions))
 
 
-def test_a_batch_whose_payload_is_no_batch_is_found(store: kafkalite.Store) -> None:
+def test_undecodable_payload_is_found(store: kafkalite.Store) -> None:
     engine_of(store).commit(Operation([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))]))
     report = store.check()
     assert len(report.problems) == 1
@@ -115,7 +115,7 @@ def test_a_value_that_is_not_bytes_is_found(store: kafkalite.Store) -> None:
     assert "values of type str" in str(store.check())
 
 
-def test_it_stops_after_a_hundred_problems(store: kafkalite.Store) -> None:
+def test_check_stops_after_a_hundred_problems(store: kafkalite.Store) -> None:
     for number in range(300):
         change(store, index.BATCH_KEY.pack(index.BATCH, LOG + 5, number), bytes(20))
     assert len(store.check().problems) == check.MAX_PROBLEMS
@@ -124,7 +124,7 @@ def test_it_stops_after_a_hundred_problems(store: kafkalite.Store) -> None:
     assert store.check().ok
 
 
-def test_what_is_appended_and_not_flushed_is_checked_too(store: kafkalite.Store) -> None:
+def test_unflushed_data_is_checked(store: kafkalite.Store) -> None:
     engine_of(store).committer.submit([Operation([Append(LOG, batch(b"unflushed"))])], 60)
     report = store.check()
     assert report.ok
@@ -134,9 +134,7 @@ def test_what_is_appended_and_not_flushed_is_checked_too(store: kafkalite.Store)
 # Beside others
 
 
-def test_what_is_appended_while_it_reads_is_read_as_well(
-    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_concurrent_appends_are_checked(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     whole_path = recovery.whole_path
 
     def busy(*arguments: object) -> recovery.SegmentPath:
@@ -152,7 +150,7 @@ def test_what_is_appended_while_it_reads_is_read_as_well(
     assert (report.segments, report.topics, report.logs) == (2, 2, 3)
 
 
-def test_what_is_appended_between_two_looks_is_left_to_the_next_check(
+def test_appends_between_two_snapshots_are_left_to_the_next_check(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(check, "ROWS_PER_SNAPSHOT", 2)
@@ -246,7 +244,7 @@ def test_damage_in_an_open_store_is_located_by_topic_and_offset(path: Path) -> N
 
 
 @pytest.mark.parametrize("content", [b"", b"a text\n" * 3000])
-def test_what_is_no_store_cannot_be_checked(tmp_path: Path, content: bytes) -> None:
+def test_checking_a_non_store_fails(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "notes.txt"
     with pytest.raises(StoreNotFoundError):
         kafkalite.check(file)
@@ -282,7 +280,7 @@ def test_a_damaged_slot_of_the_superblock_is_found(path: Path) -> None:
     assert kafkalite.check(path).ok
 
 
-def test_offsets_without_records_must_be_known_as_lost(path: Path) -> None:
+def test_empty_offsets_must_be_recorded_as_lost(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t")
         engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])

@@ -106,23 +106,23 @@ def read(path: Path, name: str = "t") -> list[bytes | None]:
 # Nothing, or only the index
 
 
-def test_a_sound_store_is_left_as_it_is(path: Path) -> None:
+def test_healthy_store_is_unchanged(path: Path) -> None:
     shop(path)
     before = image(path)
     report = kafkalite.repair(path)
     assert (report.ok, report.outcome, report.kept) == (True, "healthy", None)
-    assert "sound" in str(report)
+    assert "is healthy" in str(report)
     assert image(path) == before
     assert_sound(path)
 
 
-def test_a_missing_index_is_built_anew(path: Path, tmp_path: Path) -> None:
+def test_missing_index_is_rebuilt(path: Path, tmp_path: Path) -> None:
     path = copied(shop(path), tmp_path / "there", "copy")
     report = reported(path)
     assert (report.outcome, report.problems, report.kept) == ("index", ["the index is missing"], None)
 
 
-def test_an_index_whose_pages_are_damaged_is_built_anew(path: Path) -> None:
+def test_index_with_damaged_pages_is_rebuilt(path: Path) -> None:
     shop(path)
     file = resolve(path).index
     for at in (0, 16, 4096, 9000, 20_000):
@@ -134,7 +134,7 @@ def test_an_index_whose_pages_are_damaged_is_built_anew(path: Path) -> None:
         assert_sound(path)
 
 
-def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_index_that_crashes_its_reader_is_rebuilt(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shop(path)
     monkeypatch.setattr("kafkalite.storage.repair.check.__name__", "no_such_module")  # the child imports it
     report = kafkalite.repair(path)
@@ -143,7 +143,7 @@ def test_an_index_that_ends_who_reads_it_is_built_anew(path: Path, monkeypatch: 
     assert_sound(path)
 
 
-def test_an_index_with_a_wrong_row_is_built_anew(path: Path) -> None:
+def test_index_with_a_wrong_row_is_rebuilt(path: Path) -> None:
     shop(path)
     store = kafkalite.connect(path)
     with engine_of(store).index.begin(write=True) as transaction:
@@ -155,7 +155,7 @@ def test_an_index_with_a_wrong_row_is_built_anew(path: Path) -> None:
     assert_sound(path)
 
 
-def test_a_torn_tail_is_cut_as_at_an_opening(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_torn_tail_is_truncated_as_on_open(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(shop(path))
     store.topic("t").append(b"torn", partition=0)
     abandon(store)
@@ -169,7 +169,7 @@ def test_a_torn_tail_is_cut_as_at_an_opening(path: Path, tmp_path: Path, monkeyp
 # One damage
 
 
-def test_a_flipped_bit_costs_its_batch(path: Path) -> None:
+def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     at = batch_at(shop(path), LOG + 1, 1)
     size = next(one.end - one.position for one in frames_of(path) if one.position == at)
     flip(path, at + BODY)
@@ -228,7 +228,7 @@ def test_the_original_is_kept_with_its_index_and_can_still_be_read(path: Path) -
     assert_sound(path)
 
 
-def test_what_is_left_of_a_torn_commit_is_kept_and_named(path: Path) -> None:
+def test_rest_of_a_torn_commit_is_kept_and_reported(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 3) + BODY)
     report = reported(path)
     assert report.lost == [Lost(LOG, 3, 3, "t", 0)]
@@ -252,7 +252,7 @@ def test_offsets_at_the_end_of_a_log_are_known_from_the_damaged_header(path: Pat
         assert store.check().ok
 
 
-def test_a_damage_without_trace_is_said_not_to_be_exact(path: Path) -> None:
+def test_untraceable_damage_is_reported_as_inexact(path: Path) -> None:
     at = batch_at(shop(path), LOG + 1, 4)
     zero(path, at, at + BODY)
     report = reported(path)
@@ -261,7 +261,7 @@ def test_a_damage_without_trace_is_said_not_to_be_exact(path: Path) -> None:
 
 
 @pytest.mark.parametrize("both", [True, False])
-def test_a_lost_catalog_gives_names_to_logs(path: Path, both: bool) -> None:
+def test_logs_of_a_lost_catalog_become_recovered_topics(path: Path, both: bool) -> None:
     facts = frames_of(shop(path), 0)
     for one in facts if both else facts[-1:]:
         flip(path, one.position + BODY)
@@ -315,7 +315,7 @@ def test_a_damaged_log_id_names_no_new_log(path: Path) -> None:
 # Superblock, headers, segments
 
 
-def test_without_superblock_the_segments_tell_whose_they_are(path: Path) -> None:
+def test_store_id_is_recovered_from_segments_without_a_superblock(path: Path) -> None:
     before = read(shop(path))
     store_id = state_of(path).store_id
     file = resolve(path).file
@@ -335,7 +335,7 @@ def test_a_missing_superblock_file(tmp_path: Path) -> None:
     assert read(path) == before
 
 
-def test_one_damaged_slot_is_written_anew(path: Path) -> None:
+def test_damaged_superblock_slot_is_rewritten(path: Path) -> None:
     shop(path)
     flip_file(resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
     report = reported(path)
@@ -349,7 +349,7 @@ def flip_file(file: Path, at: int) -> None:
     file.write_bytes(data)
 
 
-def test_a_damaged_segment_header_costs_nothing(path: Path) -> None:
+def test_damaged_segment_header_loses_no_records(path: Path) -> None:
     small_store.make(path)
     truth = small_store.derive(path)
     for number in (1, 2):
@@ -398,7 +398,7 @@ def test_a_truncated_segment(path: Path) -> None:
     assert report.damages[-1].byte == segment.byte_of(last)
 
 
-def test_a_segment_under_anothers_name_is_as_one_that_is_missing(tmp_path: Path) -> None:
+def test_misnamed_segment_counts_as_missing(tmp_path: Path) -> None:
     path = tmp_path / "s"
     small_store.make(path)
     shutil.copy(path / f"{1:020d}.segment", path / f"{2:020d}.segment")
@@ -407,7 +407,7 @@ def test_a_segment_under_anothers_name_is_as_one_that_is_missing(tmp_path: Path)
     assert any(damage.segment == 2 for damage in report.damages)
 
 
-def test_what_an_earlier_recovery_cut_does_not_come_back(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frames_truncated_by_an_earlier_recovery_do_not_return(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = kafkalite.connect(path, durability="none")
     topic = store.topic("t")
     for number in range(4):
@@ -425,7 +425,7 @@ def test_what_an_earlier_recovery_cut_does_not_come_back(path: Path, monkeypatch
     assert report.lost == []
 
 
-def test_a_batch_that_was_written_unreadable_is_given_up(path: Path) -> None:
+def test_unreadable_batch_is_discarded(path: Path) -> None:
     store = kafkalite.connect(shop(path))
     engine_of(store).append([Append(LOG, seal(b"\xc1", count=1, base_timestamp=1, max_timestamp=1))])
     engine_of(store).append([Append(LOG, native.encode(["text"], base_timestamp=1))])  # type: ignore[list-item]
@@ -473,7 +473,7 @@ def test_a_store_of_many_segments_is_rebuilt_in_many(tmp_path: Path) -> None:
 # Refusals
 
 
-def test_this_process_is_refused_too(path: Path) -> None:
+def test_store_open_in_this_process_is_refused(path: Path) -> None:
     with kafkalite.connect(shop(path)) as store:
         store.topic("t").append(b"x", partition=0)
         with pytest.raises(StoreBusyError, match=r"this process( or another one)?: close it there"):
@@ -482,7 +482,7 @@ def test_this_process_is_refused_too(path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"a text\n" * 3000])
-def test_what_is_no_store_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_non_store_is_rejected(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "notes.txt"
     with pytest.raises(StoreNotFoundError):
         kafkalite.repair(file)
@@ -503,7 +503,7 @@ def test_a_hard_link_is_refused(tmp_path: Path) -> None:
     assert_sound(path)
 
 
-def test_where_it_cannot_be_renamed_the_store_stays_as_it_is(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_rename_leaves_the_store_unchanged(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flip(path, batch_at(shop(path), LOG, 1) + BODY)
     before = image(path)
 
@@ -520,7 +520,7 @@ def test_where_it_cannot_be_renamed_the_store_stays_as_it_is(path: Path, monkeyp
 # Killed, and failing
 
 
-def test_topics_outlive_the_records_that_the_cleaner_wrote_anew(path: Path) -> None:
+def test_topics_survive_losing_the_cleaners_rewritten_records(path: Path) -> None:
     """Their first records are still there, before the start of log 0, where they have no effect."""
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"kept")

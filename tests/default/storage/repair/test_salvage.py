@@ -208,9 +208,7 @@ def test_after_random_damage_every_undamaged_batch_is_in_its_place(twin: Twin, t
 
 
 @pytest.mark.parametrize("broken", ["search", "fillers", "claims"])
-def test_a_repair_that_is_wrong_is_found_out(
-    twin: Twin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: str
-) -> None:
+def test_incorrect_repair_is_detected(twin: Twin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
     whole = salvage.valid_frames
     if broken == "search":  # gives up at the first damage
         monkeypatch.setattr(salvage, "valid_frames", lambda data, number, at=96: _unbroken(whole(data, number, at)))

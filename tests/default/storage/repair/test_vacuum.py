@@ -34,7 +34,7 @@ def make(path: Path) -> int:
     return path.stat().st_size
 
 
-def prove(path: Path) -> None:
+def verify_store(path: Path) -> None:
     with kafkalite.connect(path) as store:
         assert store.check().ok
         assert sorted(values(store, "kept")) == sorted([*(b"%d" % number for number in range(30)), b"wire"])
@@ -45,18 +45,18 @@ def prove(path: Path) -> None:
         ).offsets == [15], "the producer is still known"
 
 
-def test_a_file_gets_as_short_as_what_it_holds(tmp_path: Path) -> None:
+def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     before = make(path)
     assert before > 3_000_000
     report = kafkalite.vacuum(path)
     assert report == (before, path.stat().st_size)
     assert report.bytes_after < before / 2
-    prove(path)
+    verify_store(path)
     assert {one.name for one in tmp_path.iterdir()} <= {"s.klite", "s.klite-index", "s.klite-index-lock", "s.klite-run"}
 
 
-def test_removed_records_are_left_out_though_others_lie_between_them(tmp_path: Path) -> None:
+def test_interleaved_removed_records_are_dropped(tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     with kafkalite.connect(path) as store:
         kept, trimmed, gone = store.topic("kept"), store.topic("trimmed"), store.topic("gone")
@@ -132,8 +132,8 @@ def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp
     assert [one.name for one in tmp_path.iterdir() if ".replac" in one.name] == []
 
 
-def test_a_directory_store_needs_none(tmp_path: Path) -> None:
+def test_directory_store_needs_no_vacuum(tmp_path: Path) -> None:
     make(tmp_path / "s")
     report = kafkalite.vacuum(tmp_path / "s")
     assert report.bytes_before == report.bytes_after
-    prove(tmp_path / "s")
+    verify_store(tmp_path / "s")

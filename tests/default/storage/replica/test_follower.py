@@ -144,7 +144,7 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
             assert key_index.latest(transaction, log_id, b"kept") == 1
 
 
-def test_copy_of_a_batch_that_was_removed_meanwhile_does_not_take_back_the_end_of_its_log(copies: list[Store]) -> None:
+def test_copy_of_a_removed_batch_does_not_lower_the_log_end_offset(copies: list[Store]) -> None:
     """The leader's cleaner copies it, and the follower's has already deleted all rows of its log."""
     first, second = copies
     Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
@@ -232,7 +232,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
         assert getattr(store.topic("keys").get(b"a"), "value", None) == b"early"
 
 
-def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
+def test_commit_that_the_next_leader_lacks_is_truncated(copies: list[Store]) -> None:
     first, second = copies
     leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
@@ -247,7 +247,7 @@ def test_commit_that_the_next_leader_lacks_is_cut(copies: list[Store]) -> None:
     assert contents(first) == contents(second)
 
 
-def test_a_cut_that_failed_is_finished_by_the_next_one(copies: list[Store], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_truncation_is_finished_by_the_next_one(copies: list[Store], monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = copies
     leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     leader.followers, leader.loses_answers = (), True
@@ -318,7 +318,7 @@ def test_tail_survives_a_lost_index_without_an_effect(copies: list[Store], tmp_p
     copies[1] = first
 
 
-def test_append_on_a_copy_names_the_leader(copies: list[Store]) -> None:
+def test_append_on_a_replica_names_the_leader(copies: list[Store]) -> None:
     _, second = copies
     with pytest.raises(NotLeaderError, match="cluster run"):
         second.topic("t").append(b"x")

@@ -10,7 +10,7 @@ from tests.kit import LONG_SECONDS
 __all__ = ["small_segments"]  # fixtures
 
 
-def test_cleaned_stores_hold_what_was_written_for_many_histories(
+def test_cleaned_stores_match_the_model_for_many_histories(
     path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     for seed in range(100, 100 + round(LONG_SECONDS)):

@@ -48,7 +48,7 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
             store.alter(max_commit_bytes=(1 << 20) + draw.randrange(9))
 
 
-def test_whatever_happens_recovery_arrives_where_the_store_was(
+def test_recovery_restores_the_store_after_any_history(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, seed: int
 ) -> None:
     draw = random.Random(seed)

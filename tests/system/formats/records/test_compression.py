@@ -8,6 +8,6 @@ from tests.default.formats.records.test_compression import MIB
 
 
 @pytest.mark.parametrize("level", [1, 19, 22])
-def test_the_densest_honest_frames_are_within_the_ratio(level: int) -> None:
+def test_densest_valid_frames_are_within_the_ratio(level: int) -> None:
     packed = zstandard.ZstdCompressor(level=level).compress(bytes(64 * MIB))
     assert len(decompress(ZSTD, packed)) == 64 * MIB

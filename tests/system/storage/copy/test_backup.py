@@ -11,17 +11,17 @@ import kafkalite
 from kafkalite.errors import StoreBusyError, StoreFailedError
 from kafkalite.system import disk
 from tests.default.storage import kit
-from tests.default.storage.copy.test_backup import entries, filled, prove, remove, target, target_layout
+from tests.default.storage.copy.test_backup import entries, filled, remove, target, target_layout, verify_store
 from tests.kit.forks import Forked
 from tests.kit.procs import function
 
 __all__ = ["target"]  # fixtures
 
-FAULT_CLASS = "F1"
+FAULT_CLASS = "process crashes"
 
 
 @pytest.mark.needs("limits", "fork")
-def test_a_full_disk_is_said_and_leaves_nothing(path: Path, tmp_path: Path) -> None:
+def test_full_disk_raises_and_leaves_nothing(path: Path, tmp_path: Path) -> None:
     """Real errors of the kernel, of its copying and of LMDB's: a limit on the size of files."""
     import resource
 
@@ -64,9 +64,7 @@ def back_up(path: str, target: str, at: int | str) -> None:
 
 @target_layout
 @pytest.mark.parametrize("step", [3, 8, 14])
-def test_a_backup_that_was_really_killed_gives_its_place_back(
-    path: Path, target: Path, tmp_path: Path, step: int
-) -> None:
+def test_killed_backup_releases_its_target(path: Path, target: Path, tmp_path: Path, step: int) -> None:
     filled(path).close()
     with function(f"{__name__}:back_up", path, target, step) as child:
         child.wait_for("paused")
@@ -78,10 +76,10 @@ def test_a_backup_that_was_really_killed_gives_its_place_back(
         expected = kit.values(store)
         assert store.check().ok
     assert not Path(f"{target}-unfinished").exists()
-    prove(target, expected)
+    verify_store(target, expected)
 
 
-def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
+def test_second_backup_to_the_same_target_is_refused(tmp_path: Path) -> None:
     filled(tmp_path / "s.klite").close()
     target = tmp_path / "copy.klite"
     child = function(f"{__name__}:back_up", tmp_path / "s.klite", target, "copy")
@@ -97,8 +95,8 @@ def test_two_backups_to_one_target_the_second_is_told(tmp_path: Path) -> None:
             assert store.check().ok
     finally:
         child.close()
-    prove(target, expected)
-    prove(tmp_path / "another.klite", expected)
+    verify_store(target, expected)
+    verify_store(tmp_path / "another.klite", expected)
 
 
 @pytest.mark.needs("fork")
@@ -117,7 +115,7 @@ def test_a_fork_during_a_backup_harms_neither(tmp_path: Path) -> None:
         remove(tmp_path / "copy.klite")
         store.backup(tmp_path / "copy.klite")  # the lock went with the parent's, though the child had it too
         assert store.check().ok
-    prove(tmp_path / "copy.klite", expected)
+    verify_store(tmp_path / "copy.klite", expected)
 
 
 @pytest.mark.needs("fork")
@@ -146,7 +144,7 @@ def test_a_lock_that_could_not_be_removed_is_free_though_a_child_has_it_too(tmp_
                 child.close()
         expected = kit.values(store)
         assert store.check().ok
-    prove(tmp_path / "copy.klite", expected)
+    verify_store(tmp_path / "copy.klite", expected)
 
 
 @pytest.mark.needs("fork")
@@ -159,4 +157,4 @@ def test_a_forked_child_makes_a_backup(tmp_path: Path) -> None:
             child.close()
         expected = kit.values(store)
         assert store.check().ok
-    prove(tmp_path / "copy.klite", expected)
+    verify_store(tmp_path / "copy.klite", expected)

@@ -45,7 +45,7 @@ def rows(path: Path) -> dict[int, list[kafkalite.Record[bytes, bytes | None]]]:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("name", "durability"), [("store.klite", "commit"), ("store", "interval")])
-def test_beside_writers_it_has_all_that_was_acknowledged_whole_commits_and_nothing_missing_before(
+def test_backup_beside_writers_has_all_acknowledged_commits_without_gaps(
     tmp_path: Path, name: str, durability: str
 ) -> None:
     path = tmp_path / name

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from tests.default.storage.kit import Fault, Killed
-from tests.default.storage.repair.test_vacuum import make, prove
+from tests.default.storage.repair.test_vacuum import make, verify_store
 from tests.system.storage.repair.test_repair import broken
 
 
@@ -23,9 +23,9 @@ def test_a_vacuum_may_be_killed_or_fail_at_every_step(tmp_path: Path, error: Cal
         with contextlib.suppress(Killed, OSError, kafkalite.KafkaliteError), Fault(step, error) as fault:
             kafkalite.vacuum(path)
         is_struck = len(fault.steps) >= step
-        prove(path)
+        verify_store(path)
         kafkalite.vacuum(path)
-        prove(path)
+        verify_store(path)
         assert not list(tmp_path.glob("*.replac*"))
         for one in tmp_path.glob(f"{step}.klite*"):
             if one.is_file():
