@@ -45,7 +45,7 @@ MAX_ERA: Final = 2**31 - 2**24
 """Kafka's leader epoch has 31 bits, and a restore raises the era."""
 MAX_FIELD_BYTES: Final = 1 << 16
 MAX_PIECES: Final = 1 << 20
-NOWHERE: Final = JournalEnd(0, 0)
+NO_POSITION: Final = JournalEnd(0, 0)
 
 
 class Entry(NamedTuple):
@@ -59,9 +59,9 @@ class Entry(NamedTuple):
     """When the upload began. It increases strictly along the log, except where `clock` has an object."""
     era: int
     """In `restores`: the era of the log's last object at that time."""
-    start: JournalEnd = NOWHERE
-    """In the log: the `end` of the previous object, or `NOWHERE` if the chain restarts."""
-    end: JournalEnd = NOWHERE
+    start: JournalEnd = NO_POSITION
+    """In the log: the `end` of the previous object, or `NO_POSITION` if the chain restarts."""
+    end: JournalEnd = NO_POSITION
     """The end of a commit, up to which the journal is restored: in the log, `generations` and `restores`."""
     total_bytes: int = 0
     """In the log: the journal bytes in it so far. In `generations`: that number at its beginning, minus the snapshot's

@@ -95,7 +95,7 @@ def restore(
     if clock not in (None, "ahead", "behind"):
         raise ConfigError(f'clock={clock!r} is not valid: pass "ahead", "behind" or None')
     bucket = Bucket(url)
-    job = _Restore(bucket, _Cut(bucket, NEVER if until is None else (until - EPOCH) // MILLISECOND, clock), progress)
+    job = _Restore(bucket, _Cutoff(bucket, NEVER if until is None else (until - EPOCH) // MILLISECOND, clock), progress)
     numbers = list(bucket.sizes(GENERATIONS))
     for number in reversed(numbers):
         try:
@@ -107,15 +107,17 @@ def restore(
     if job.damage:
         raise CorruptRecordError(f"{job.damage}, and there is no older snapshot: nothing was restored")
     if numbers:
-        raise StoreNotFoundError(f"{bucket.url} begins at {_shown(job.oldest_ms)}: restore to that time or a later one")
+        raise StoreNotFoundError(
+            f"{bucket.url} begins at {_iso8601(job.oldest_ms)}: restore to that time or a later one"
+        )
     raise StoreNotFoundError(f"{bucket.url} has no complete snapshot: check the URL, and the log of the uploader")
 
 
-def _shown(time_ms: int) -> str:
+def _iso8601(time_ms: int) -> str:
     return (EPOCH + time_ms * MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-class _Cut:
+class _Cutoff:
     """Which objects of the log were uploaded by a time.
 
     Where the uploader's clock went back, the times before that or those after it are wrong. Only the user knows which.
@@ -127,13 +129,13 @@ class _Cut:
         steps = [one for number in numbers if (one := archive.read_intact(bucket, CLOCK, number))]
         if len(steps) < len(numbers) and not clock:
             raise CorruptRecordError(f"{bucket.url}/{CLOCK} has a damaged object: pass --clock behind to ignore it")
-        self._doubts = [] if clock else steps
+        self._clock_jumps = [] if clock else steps
         self._is_strict = not clock and until_ms != NEVER
         self._first = max((one.number for one in steps if clock == "ahead" and one.time_ms <= until_ms), default=0)
         self._end = min((one.number for one in steps if clock == "behind" and one.began_ms >= until_ms), default=NEVER)
-        for step in self._doubts:
+        for step in self._clock_jumps:
             if step.time_ms <= until_ms < step.began_ms:
-                raise self._in_doubt(step)
+                raise self._clock_jump_error(step)
 
     def includes(self, entry: Entry) -> bool:
         return entry.number < self._first or (entry.number < self._end and entry.time_ms <= self.until_ms)
@@ -144,19 +146,19 @@ class _Cut:
 
     def verify(self, entry: Entry) -> None:
         """Raise `ConfigError` if the time of an object next to the cut may be wrong."""
-        for step in self._doubts:
+        for step in self._clock_jumps:
             if entry.time_ms > step.time_ms if entry.number < step.number else entry.time_ms < step.began_ms:
-                raise self._in_doubt(step)
+                raise self._clock_jump_error(step)
         if self._is_strict and entry.time_ms > max(self.until_ms, now_ms()) + CLOCK_TOLERANCE_MS:
             raise ConfigError(
-                f"{self._url}/{entry.name} has a time in the future, {_shown(entry.time_ms)}, so it may be from before "
-                f"{_shown(self.until_ms)}: pass --clock ahead to restore what precedes it, or a later --until"
+                f"{self._url}/{entry.name} has a time in the future, {_iso8601(entry.time_ms)}, so it may be from "
+                f"before {_iso8601(self.until_ms)}: pass --clock ahead to restore what precedes it, or a later --until"
             )
 
-    def _in_doubt(self, step: Entry) -> ConfigError:
+    def _clock_jump_error(self, step: Entry) -> ConfigError:
         return ConfigError(
-            f"the clock of the uploader of {self._url} went back from {_shown(step.began_ms)} to "
-            f"{_shown(step.time_ms)}, so it is unknown what was uploaded by {_shown(self.until_ms)}: pass --clock "
+            f"the clock of the uploader of {self._url} went back from {_iso8601(step.began_ms)} to "
+            f"{_iso8601(step.time_ms)}, so it is unknown what was uploaded by {_iso8601(self.until_ms)}: pass --clock "
             "ahead if the first of these times is wrong, or --clock behind if the second one is"
         )
 
@@ -164,7 +166,7 @@ class _Cut:
 class _Restore:
     """The attempts of one restore, each with another generation."""
 
-    def __init__(self, bucket: Bucket, cut: _Cut, progress: Progress | None) -> None:
+    def __init__(self, bucket: Bucket, cut: _Cutoff, progress: Progress | None) -> None:
         self._bucket = bucket
         self._cut = cut
         self._progress = progress or (lambda *_: None)
@@ -238,12 +240,12 @@ class _Restore:
         except CorruptRecordError as error:
             raise CorruptRecordError(
                 f"{error}, so nothing was restored. To restore everything before that object, pass "
-                f"--until {_shown(last.time_ms)}"
+                f"--until {_iso8601(last.time_ms)}"
             ) from None
         if restart is not None:
             log().warning(
                 "%s began a new generation at %s, and its snapshot is unfinished: the store is restored to %s",
-                self._bucket.url, _shown(restart.time_ms), _shown(last.time_ms),
+                self._bucket.url, _iso8601(restart.time_ms), _iso8601(last.time_ms),
             )  # fmt: skip
         return last
 

@@ -12,7 +12,16 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from kafkalite.backup import archive
-from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, NOWHERE, RESTORE_ERAS, RESTORES, Entry
+from kafkalite.backup.archive import (
+    CLOCK,
+    CLOCK_TOLERANCE_MS,
+    GENERATIONS,
+    LOG,
+    NO_POSITION,
+    RESTORE_ERAS,
+    RESTORES,
+    Entry,
+)
 from kafkalite.backup.bucket import MAX_NUMBER, Bucket, name_of
 from kafkalite.config import MIB
 from kafkalite.errors import (
@@ -151,7 +160,7 @@ class Shipper:
         self._complete_ms = known.time_ms if known else clock.now_ms()
         if known is None:
             self._generation, self.is_untried = None, True
-            self._record()  # the lag is visible even if the bucket never answers
+            self._write_upload_state()  # the lag is visible even if the bucket never answers
         self._put_at, self._id = clock.boot_ms(), disk.random_bytes(8)  # a late put of its own is now like any other
         newest = max(bucket.sizes(GENERATIONS), default=0)
         numbers = list(bucket.sizes(LOG, newest))
@@ -166,7 +175,7 @@ class Shipper:
         self._clock_offset_ms = (found.time_ms if found else clock.now_ms()) - clock.boot_ms()
         self._generation = None
         if head and generation and len(numbers) == last + 1 - newest and archive.has_snapshot(bucket, generation):
-            self._generation = generation if last == newest or head.start != NOWHERE else None
+            self._generation = generation if last == newest or head.start != NO_POSITION else None
         if last and self._generation is None:
             self._restart("its last generation is unfinished, or has a missing or damaged object")
         self._is_resumed, self.is_untried = True, False
@@ -225,7 +234,7 @@ class Shipper:
         log().warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
         self._generation = self._snapshot = None
 
-    def _record(self) -> None:
+    def _write_upload_state(self) -> None:
         """Tell other processes what is uploaded, and what is still needed."""
         uploaded = self._head.end.position if self._generation else 0
         snapshot = self._snapshot
@@ -300,10 +309,10 @@ class Shipper:
                 break
             self._append(self._head.end, reached, pieces)
             if self._head.end != end:
-                self._record()
+                self._write_upload_state()
         else:
             self._complete_ms = time_ms
-        self._record()
+        self._write_upload_state()
 
     # Snapshots
 
@@ -326,7 +335,7 @@ class Shipper:
             now_ms, end = clock.now_ms(), shipping.durable_end(engine)
             spans = shipping.all_spans(engine.journal, end)
             self._snapshot = _Snapshot(spans, end, sum(span.size for span in spans), now_ms)
-            self._record()
+            self._write_upload_state()
 
     def _begin(self, snapshot: _Snapshot) -> Entry | None:
         """Write the beginning of a generation into the log; None if the snapshot was discarded."""
@@ -334,7 +343,7 @@ class Shipper:
             self._upload_log(snapshot.end, snapshot.time_ms)
             if self._snapshot is None:
                 return None
-        start, number = snapshot.end if self._generation else NOWHERE, self._head.number
+        start, number = snapshot.end if self._generation else NO_POSITION, self._head.number
         while self._head.number == number or (self._head.start, self._head.end) != (start, snapshot.end):
             self._append(start, snapshot.end, [])
         snapshot.beginning = self._head
@@ -361,7 +370,7 @@ class Shipper:
             name = name_of(archive.snapshot_of(beginning.number), snapshot.parts)
             self._put(self._entry(name)._replace(pieces=pieces))
             snapshot.spans, snapshot.parts = rest, snapshot.parts + 1
-            self._record()
+            self._write_upload_state()
             if rest and deadline.passed():
                 return
         complete = self._entry(name_of(GENERATIONS, beginning.number))._replace(
@@ -370,7 +379,7 @@ class Shipper:
         )  # fmt: skip
         self._generation, self._snapshot = self._put(complete), None
         self._complete_ms, self._review_at = max(self._complete_ms, snapshot.time_ms), 0
-        self._record()
+        self._write_upload_state()
         log().info("generation %d of %s is complete: %d bytes", beginning.number, self._bucket.url, snapshot.size)
 
     # Retention

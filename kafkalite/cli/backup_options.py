@@ -9,7 +9,7 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli.app import CommandFailedError
-from kafkalite.cli.position import span_ms
+from kafkalite.cli.position import duration_ms
 
 if TYPE_CHECKING:
     from kafkalite.backup import Uploader
@@ -40,7 +40,7 @@ def last_upload_failed(store: str) -> CommandFailedError:
 
 def _seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
     try:
-        return None if text is None else span_ms(text) / 1000
+        return None if text is None else duration_ms(text) / 1000
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 

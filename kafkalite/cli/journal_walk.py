@@ -1,7 +1,7 @@
 """A store's journal, read directly from its files, for commands that must not depend on anything else.
 
 Frames are read in journal order. After a frame that fails verification, the walk searches for the next valid one, and
-reports the bytes in between as `Damage`. A segment ends where its successor says. Frames after that end were not
+reports the bytes in between as `JournalDamage`. A segment ends where its successor says. Frames after that end were not
 accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
 unfinished write.
 """
@@ -25,7 +25,7 @@ from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk
 
 
-class Damage(NamedTuple):
+class JournalDamage(NamedTuple):
     """A part of the journal that does not have the frames that were written there."""
 
     position: int
@@ -46,7 +46,7 @@ class OpenJournal:
         self.journal = journal
         extents = journal.segments.extents()
         found_headers = [extent.header for extent in extents if extent.header]
-        self._followers = dict(pairwise(found_headers))
+        self._successors = dict(pairwise(found_headers))
         self.headers: list[Header] = list(self._with_frames(found_headers))
         self._headless: list[Extent] = [extent for extent in extents if not extent.header]
         self.size = sum(header.size for header in self.headers)
@@ -54,15 +54,15 @@ class OpenJournal:
     def _with_frames(self, headers: Sequence[Header]) -> Iterator[Header]:
         """Yield the segments whose frames were not removed."""
         marks = [
-            self.journal.mark(header, follower.predecessor, follower.predecessor_chain)
-            for header, follower in pairwise(headers)
+            self.journal.mark(header, successor.predecessor, successor.predecessor_chain)
+            for header, successor in pairwise(headers)
         ]
         first = max((number for number, mark in enumerate(marks) if mark == segment.FIRST), default=0)
         for header, mark in list(zip(headers, [*marks, segment.IN_USE], strict=False))[first:]:
             if not mark:
                 yield header
 
-    def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | Damage]:
+    def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | JournalDamage]:
         """Yield the frames and damage of these segments, or of all, in order. Raises `CorruptRecordError` or
         `StoreVersionError` for a file that cannot be read at all.
         """
@@ -72,13 +72,13 @@ class OpenJournal:
                 raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {existing}")
         for header in self.headers:
             if not wanted or header.number in wanted:
-                yield from self._segment(header, self._followers.get(header))
+                yield from self._segment(header, self._successors.get(header))
         if not wanted:
             yield from self._without_header()
 
-    def _segment(self, header: Header, follower: Header | None) -> Iterator[Frame | Damage]:
+    def _segment(self, header: Header, successor: Header | None) -> Iterator[Frame | JournalDamage]:
         at, chain = header.start, header.checksum
-        stop = self._end_of(header, follower)
+        stop = self._end_of(header, successor)
         while True:
             for found in self.journal.frames(at, chain, stop):
                 yield found
@@ -88,40 +88,42 @@ class OpenJournal:
             beyond = next((each for each in self.journal.search(at) if stop is None or each.position < stop), None)
             if beyond is None or (beyond.position == at and stop is None):
                 break
-            yield Damage(at, beyond.position, _describe_damage(at, beyond))
+            yield JournalDamage(at, beyond.position, _describe_damage(at, beyond))
             yield beyond
             at, chain = beyond.end, beyond.chain
-        yield from self._ending(at, chain, stop, follower)
+        yield from self._ending(at, chain, stop, successor)
 
-    def _end_of(self, header: Header, follower: Header | None) -> int | None:
+    def _end_of(self, header: Header, successor: Header | None) -> int | None:
         """Return where a segment's frames end, if its successor or the superblock says so."""
-        if follower is not None:
-            is_next = segment.number_of(follower.predecessor) == header.number
-            return follower.predecessor if is_next else None
+        if successor is not None:
+            is_next = segment.number_of(successor.predecessor) == header.number
+            return successor.predecessor if is_next else None
         sealed = (
             self.superblock.state is SuperblockState.SEALED and segment.number_of(self.superblock.tail) == header.number
         )
         return self.superblock.tail if sealed else None
 
-    def _ending(self, at: int, chain: int, stop: int | None, follower: Header | None) -> Iterator[Damage]:
+    def _ending(self, at: int, chain: int, stop: int | None, successor: Header | None) -> Iterator[JournalDamage]:
         if stop is None:
-            if follower is not None:
-                yield Damage(at, at, f"segment {follower.number} does not follow the end of this one")
+            if successor is not None:
+                yield JournalDamage(at, at, f"segment {successor.number} does not follow the end of this one")
             return
-        expected = follower.predecessor_chain if follower is not None else self.superblock.tail_chain
-        witness = f"segment {follower.number}" if follower is not None else "the superblock"
+        expected = successor.predecessor_chain if successor is not None else self.superblock.tail_chain
+        witness = f"segment {successor.number}" if successor is not None else "the superblock"
         if at != stop:
-            yield Damage(at, max(at, stop), f"no frame passes its check up to the end that {witness} names")
+            yield JournalDamage(at, max(at, stop), f"no frame passes its check up to the end that {witness} names")
         elif chain != expected:
-            yield Damage(at, at, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
+            yield JournalDamage(at, at, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
 
-    def _without_header(self) -> Iterator[Damage]:
+    def _without_header(self) -> Iterator[JournalDamage]:
         """Report segments that have frames, but a damaged header. A prepared segment has no frames."""
         for extent in self._headless:
             first = next(self.journal.search_headless(extent), None)
             if first is not None:
                 at = segment.position_of(extent.number, 0)
-                yield Damage(at, at + extent.size, f"its header is damaged, frames begin at byte {first.position - at}")
+                yield JournalDamage(
+                    at, at + extent.size, f"its header is damaged, frames begin at byte {first.position - at}"
+                )
 
 
 def _describe_damage(at: int, beyond: Frame) -> str:
@@ -152,7 +154,7 @@ def open_journal(store: str) -> Iterator[OpenJournal]:
         journal.close()
 
 
-class Logs:
+class LogNames:
     """The names of logs, from the catalog's records in the frames read so far."""
 
     def __init__(self) -> None:

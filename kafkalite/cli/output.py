@@ -3,11 +3,11 @@
 Results go to standard output, everything else (notes, progress) to standard error.
 
     print_table(columns, rows)      a table; in a pipe aligned columns of plain text, never cut off
-    print_facts(pairs)              names and values, one per line
-    print_json(value)               one JSON value on one line; bytes as text, see `plain`
-    note(text)                      a message on standard error
+    print_fields(pairs)             names and values, one per line
+    print_json(value)               one JSON value on one line; bytes as text, see `json_member`
+    print_message(text)             a message on standard error
     progress(what, total, unit)     a bar that appears after a second, only on a terminal
-    count  size  moment  span       human-readable numbers
+    count  size  format_…           human-readable numbers
 
 rich adds color on a terminal unless NO_COLOR is set. If the output pipe is closed, printing raises
 BrokenPipeError, which the root command handles quietly.
@@ -98,7 +98,7 @@ def _print_plain(columns: Sequence[str], rows: Sequence[Sequence[str]], right: S
         click.echo("  ".join(cells).rstrip())
 
 
-def print_facts(pairs: Mapping[str, object]) -> None:
+def print_fields(pairs: Mapping[str, object]) -> None:
     """Print names and aligned values, one pair per line."""
     width = max(map(len, pairs), default=0)
     screen = console()
@@ -117,7 +117,7 @@ def print_heading(text: str) -> None:
 
 
 def print_json(value: object) -> None:
-    """Print a JSON value on one line. Bytes become text; `plain` converts them without loss."""
+    """Print a JSON value on one line. Bytes become text; `json_member` converts them without loss."""
     click.echo(json.dumps(value, ensure_ascii=False, separators=(", ", ": "), default=_as_json))
 
 
@@ -131,7 +131,7 @@ def _as_json(value: object) -> object:
     return str(value)
 
 
-def plain(name: str, value: bytes | None) -> dict[str, str | None]:
+def json_member(name: str, value: bytes | None) -> dict[str, str | None]:
     """Return bytes as a JSON member, without loss: `name` as text, or `name_base64` if they are not UTF-8."""
     if value is None:
         return {name: None}
@@ -148,7 +148,7 @@ def preview(data: bytes | None, length: int = 60) -> str:
     return shown + "…" * (len(text) > length)
 
 
-def note(text: str) -> None:
+def print_message(text: str) -> None:
     """Print a message on standard error."""
     if not log_lines.write_json(logging.INFO, text):
         Console(stderr=True, highlight=False, soft_wrap=True).print(Text(log_lines.redacted(text)))
@@ -236,7 +236,7 @@ def size(number: float) -> str:
     return f"{value:.1f} {_SIZES[unit]}" if unit else f"{number:.0f} B"
 
 
-def moment(timestamp_ms: int) -> str:
+def format_timestamp(timestamp_ms: int) -> str:
     """Format a timestamp (ms since 1970) in UTC, or as a number outside the years 1 to 9999."""
     try:
         found = utc_time(timestamp_ms)
@@ -245,7 +245,7 @@ def moment(timestamp_ms: int) -> str:
     return found.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def span(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration: 12 ms, 3.4 s, 2 min 05 s."""
     if seconds < 1:
         return f"{seconds * 1000:.0f} ms"

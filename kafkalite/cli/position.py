@@ -24,7 +24,7 @@ EARLIEST: Final = ("earliest", "start", "beginning")
 LATEST: Final = ("latest", "end")
 MS_DIGITS: Final = 12
 _UNITS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 7 * 86_400_000}
-_SPAN: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|w)")
+_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|w)")
 MAX_OFFSET: Final = 2**63 - 1
 
 Bounds = Mapping[int, tuple[int, int]]
@@ -46,13 +46,17 @@ class PositionSpec(NamedTuple):
             return _before_last(topic, bounds, self.value)
         if self.kind == "after_first":
             return {number: _after_first(topic, number, *both, self.value) for number, both in bounds.items()}
-        return {partition: self._offset(*both, alone=len(bounds) == 1) for partition, both in bounds.items()}
+        return {
+            partition: self._offset(*both, is_only_partition=len(bounds) == 1) for partition, both in bounds.items()
+        }
 
-    def _offset(self, start: int, end: int, *, alone: bool) -> int:
+    def _offset(self, start: int, end: int, *, is_only_partition: bool) -> int:
         if self.kind in ("earliest", "latest"):
             return start if self.kind == "earliest" else end
         offset: int = self.value
-        return offset if alone else min(max(start, offset), end)  # for one partition, a wrong offset is an error
+        return (
+            offset if is_only_partition else min(max(start, offset), end)
+        )  # for one partition, a wrong offset is an error
 
 
 def _before_last(topic: kafkalite.Topic[Any, Any], bounds: Bounds, count: int) -> dict[int, int]:
@@ -84,7 +88,7 @@ def parse(text: str) -> PositionSpec:
     if word in LATEST:
         return PositionSpec(text, "latest")
     if word.startswith("@"):
-        return _moment(text, word[1:])
+        return _parse_time(text, word[1:])
     digits = word.lstrip("+-")
     if not digits.isdecimal() or not digits.isascii() or len(word) - len(digits) > 1 or int(digits) > MAX_OFFSET:
         raise ValueError(f"{text!r} is not a position: use earliest, latest, 42, -10, +10, @2013-01-01T05:00 or @-1h")
@@ -92,9 +96,9 @@ def parse(text: str) -> PositionSpec:
     return PositionSpec(text, kind.get(word[0], "offset"), int(digits))
 
 
-def _moment(text: str, word: str) -> PositionSpec:
+def _parse_time(text: str, word: str) -> PositionSpec:
     if word.startswith("-"):
-        return PositionSpec(text, "ago", timedelta(milliseconds=span_ms(word[1:])))
+        return PositionSpec(text, "ago", timedelta(milliseconds=duration_ms(word[1:])))
     try:
         if word.isdecimal() and len(word) != len("20130101"):
             stamp = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
@@ -107,9 +111,9 @@ def _moment(text: str, word: str) -> PositionSpec:
     return PositionSpec(text, "time", found.replace(tzinfo=found.tzinfo or UTC))
 
 
-def span_ms(word: str) -> float:
+def duration_ms(word: str) -> float:
     """Return the milliseconds in a duration such as 1h30m; raises ValueError."""
-    parts = _SPAN.findall(word)
+    parts = _DURATION.findall(word)
     if not parts or "".join(map("".join, parts)) != word:
         raise ValueError(f"{word!r} is not a duration: use 500ms, 30s, 5m, 1h30m, 7d or 2w")
     return sum(float(number) * _UNITS[unit] for number, unit in parts)

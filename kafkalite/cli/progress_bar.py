@@ -1,6 +1,6 @@
 """A progress bar for calls that report (done, total), and learn the total only after they have started.
 
-with advancing(f"copying {store}", "bytes") as on_progress:
+with progress_callback(f"copying {store}", "bytes") as on_progress:
     opened.backup(target, progress=on_progress)
 """
 
@@ -11,7 +11,7 @@ from kafkalite.cli.output import Unit, progress
 
 
 @contextlib.contextmanager
-def advancing(what: str, unit: Unit) -> Iterator[Callable[[int, int], None]]:
+def progress_callback(what: str, unit: Unit) -> Iterator[Callable[[int, int], None]]:
     """Yield a `progress` callback that draws the bar with `output.progress`."""
     with contextlib.ExitStack() as stack:
         step: Callable[[int], None] | None = None

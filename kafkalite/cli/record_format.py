@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Record
-from kafkalite.cli.output import moment
+from kafkalite.cli.output import format_timestamp
 from kafkalite.model import utc_time
 
 _TOKEN: Final = re.compile(
@@ -46,14 +46,14 @@ class FormatError(ValueError):
     """A format is not valid, or a line does not match it; the message says why."""
 
 
-class Field(NamedTuple):
+class FormatField(NamedTuple):
     """A percent escape."""
 
     letter: str
     modifier: str | None
 
 
-Part = bytes | Field
+Part = bytes | FormatField
 
 
 def parse(text: str) -> list[Part]:
@@ -61,7 +61,7 @@ def parse(text: str) -> list[Part]:
     parts: list[Part] = []
     for found in _TOKEN.finditer(text):
         if found["field"]:
-            parts.append(Field(found["field"], found["modifier"]))
+            parts.append(FormatField(found["field"], found["modifier"]))
             continue
         if found["bad"]:
             raise FormatError(
@@ -122,7 +122,7 @@ def _step(part: Part, nulls: bytes) -> Printer:
     return lambda record, _: nulls if (data := value(record)) is None else shown(data)
 
 
-def _number(part: Field) -> Callable[[int], bytes]:
+def _number(part: FormatField) -> Callable[[int], bytes]:
     size = _NUMBER_SIZES.get(part.modifier or "")
     if size:
         modulus = 1 << (8 * size)
@@ -134,9 +134,9 @@ def _number(part: Field) -> Callable[[int], bytes]:
     raise FormatError(f"%{part.letter}{{{part.modifier}}}: a number can be ascii, hex, {', '.join(_NUMBER_SIZES)}")
 
 
-def _time(part: Field) -> Callable[[int], bytes]:
+def _time(part: FormatField) -> Callable[[int], bytes]:
     if part.modifier == "iso":
-        return lambda stamp: moment(stamp).encode()
+        return lambda stamp: format_timestamp(stamp).encode()
     found = _STRFTIME.fullmatch(part.modifier or "")
     if found:
         pattern = found[1]
@@ -146,7 +146,7 @@ def _time(part: Field) -> Callable[[int], bytes]:
     raise FormatError(f"%d{{{part.modifier}}}: a timestamp can be iso, strftime[%F %T], big8, or ms without a modifier")
 
 
-def _text(part: Field) -> Callable[[bytes], bytes]:
+def _text(part: FormatField) -> Callable[[bytes], bytes]:
     shapes: dict[str | None, Callable[[bytes], bytes]] = {
         None: bytes,
         "hex": lambda data: data.hex().encode(),
@@ -159,10 +159,10 @@ def _text(part: Field) -> Callable[[bytes], bytes]:
     return shapes[part.modifier]
 
 
-def _headers(part: Field, nulls: bytes) -> Printer:
+def _headers(part: FormatField, nulls: bytes) -> Printer:
     """Print each header in its own format; by default k=v, with commas between."""
     inner = parse("%k=%v" if part.modifier is None else part.modifier)
-    if any(isinstance(each, Field) and each.letter not in "kv" for each in inner):
+    if any(isinstance(each, FormatField) and each.letter not in "kv" for each in inner):
         raise FormatError(f"%h{{{part.modifier}}}: a header has %k and %v only")
     between = b"," if part.modifier is None else b""
     one = [_step(each, nulls) for each in inner]
@@ -232,7 +232,7 @@ class LineFormat:
 _NAMES: Final = {"v": "value", "k": "key", "p": "partition", "t": "topic", "d": "timestamp_ms", "h": "headers"}
 
 
-def _decoder(part: Field) -> Callable[[bytes], Any]:
+def _decoder(part: FormatField) -> Callable[[bytes], Any]:
     if part.letter in "kv" and part.modifier in _DECODERS:
         return _DECODERS[part.modifier]
     plain = {"t": _utf8, "p": _whole_number, "d": _whole_number, "h": _header_list}

@@ -137,7 +137,7 @@ def monitoring(
     except OSError as error:
         raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --http-port") from error
     with contextlib.closing(server):
-        output.note(f"/healthz, /readyz and /metrics are at {server.url}")
+        output.print_message(f"/healthz, /readyz and /metrics are at {server.url}")
         yield
 
 

@@ -34,7 +34,7 @@ def has_token(scope: Scope, token: str) -> bool:
     return secrets.compare_digest(Headers(scope=scope).get("authorization", "").encode(), f"Bearer {token}".encode())
 
 
-class Access:
+class AccessMiddleware:
     """ASGI middleware that passes only authorized requests."""
 
     def __init__(self, app: ASGIApp, token: str) -> None:

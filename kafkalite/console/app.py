@@ -22,13 +22,13 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 import kafkalite
-from kafkalite.console.access import Access
-from kafkalite.console.groups import Groups
+from kafkalite.console.access import AccessMiddleware
+from kafkalite.console.groups import GroupOperations
 from kafkalite.console.live import Live
 from kafkalite.console.query import READ_ONLY, Config, PersistentQueries, Queries
-from kafkalite.console.records import Records
-from kafkalite.console.schemas import Subjects
-from kafkalite.console.topics import Topics
+from kafkalite.console.records import RecordOperations
+from kafkalite.console.schemas import SchemaOperations
+from kafkalite.console.topics import TopicOperations
 
 STATIC: Final = Path(__file__).parent / "static"
 
@@ -38,8 +38,8 @@ Operation = Callable[..., Any]
 def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config: Config | None = None) -> Starlette:
     """Create the console's application. `target` and `config` are what `store` was opened with."""
     live, queries = Live(store), Queries(target, write=write, config=config)
-    topics, records, groups = Topics(store, live), Records(store), Groups(store, live)
-    subjects, persistent = Subjects(store), PersistentQueries(store)
+    topics, records, groups = TopicOperations(store, live), RecordOperations(store), GroupOperations(store, live)
+    subjects, persistent = SchemaOperations(store), PersistentQueries(store)
 
     def about() -> dict[str, Any]:
         return {"store": target, "write": write, "is_remote": target.startswith("kafka://")}
@@ -72,7 +72,7 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
         *(_route(one, lambda: None) for one in reads),
         *(_route(one, live.refresh) if write else _refusing_route(one) for one in writes),
     ]
-    return Starlette(routes=routes, middleware=[Middleware(Access, token=token)], lifespan=lifespan)
+    return Starlette(routes=routes, middleware=[Middleware(AccessMiddleware, token=token)], lifespan=lifespan)
 
 
 def _route(operation: Operation, on_done: Callable[[], None]) -> Route:

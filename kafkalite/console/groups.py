@@ -30,7 +30,7 @@ class OffsetChange(msgspec.Struct):
     offset: int
 
 
-class Groups:
+class GroupOperations:
     """The operations on consumer groups and share groups."""
 
     def __init__(self, store: kafkalite.Store, live: Live) -> None:

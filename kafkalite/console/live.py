@@ -28,7 +28,7 @@ LARGEST_TOPICS: Final = 5
 CHARTED: Final = ("records_per_s", "journal_bytes")
 
 
-class Snapshot(NamedTuple):
+class LiveSnapshot(NamedTuple):
     """A sample, and its comparison with the previous one."""
 
     sample: Sample
@@ -43,7 +43,7 @@ class Live:
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
         self._history: deque[Row] = deque(maxlen=HISTORY_POINTS)
-        self._snapshot: Snapshot | None = None
+        self._snapshot: LiveSnapshot | None = None
         self._bases: deque[Sample] = deque(maxlen=2)
         """The samples of the last two points. Rates are since the older one, so their interval is never very short."""
         self._error: str | None = None
@@ -71,7 +71,7 @@ class Live:
             self._requested += 1
             self._changed.notify_all()
 
-    def snapshot(self) -> Snapshot | None:
+    def snapshot(self) -> LiveSnapshot | None:
         """Return the latest sample, or None if the first one is still running."""
         with self._changed:
             requested = self._requested
@@ -152,7 +152,7 @@ class Live:
             groups[name] |= {"type": group.type, "partitions": len(group.partitions)}
         totals |= {"topics": len(topics), "groups": len(groups)}
         totals["partitions"] = sum(one["partitions"] for one in topics.values())
-        self._snapshot = Snapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
+        self._snapshot = LiveSnapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
         if is_point:
             lags = {name: groups[name]["lag"] for name in list(groups)[:MAX_LAG_HISTORIES]}
             self._history.append({"time": round(time(), 2), "lags": lags} | {one: totals.get(one) for one in CHARTED})

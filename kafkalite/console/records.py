@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.console import search
 from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, Kind, field_paths, field_texts, full_text, render
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
-from kafkalite.console.search import Cursor, Filter, RawRecord, open_topic
+from kafkalite.console.search import Cursor, RawRecord, RecordFilter, open_topic
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX
 from kafkalite.formats.tables.registered import Schemas
@@ -48,14 +48,14 @@ class Selection(msgspec.Struct, frozen=True):
     columns: Columns = ()
 
 
-class Records:
+class RecordOperations:
     """The operations on records."""
 
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
 
-    def _filter(self, selection: Selection) -> Filter:
-        return Filter(selection.key, selection.text, selection.type, Schemas(self._store))
+    def _filter(self, selection: Selection) -> RecordFilter:
+        return RecordFilter(selection.key, selection.text, selection.type, Schemas(self._store))
 
     def search(
         self, topic: str, selection: Selection, cursor: Cursor | None = None, topic_id: str | None = None,
@@ -180,7 +180,7 @@ def _row(record: RawRecord, key: bytes | None, value: bytes | None, kind: str) -
     }
 
 
-def _excerpt(data: bytes | None, kind: str, wanted: Filter) -> Row:
+def _excerpt(data: bytes | None, kind: str, wanted: RecordFilter) -> Row:
     shown = full_text(data, kind, pretty=True)
     text = shown["text"]
     if text is None:

@@ -45,7 +45,7 @@ class _Version(msgspec.Struct):
         return references + text.splitlines()
 
 
-class Subjects:
+class SchemaOperations:
     """The operations on schemas. Each reads only the records that were appended since the previous one."""
 
     def __init__(self, store: kafkalite.Store) -> None:

@@ -66,7 +66,7 @@ def parse_time(text: str) -> datetime:
     return time if time.tzinfo else time.replace(tzinfo=UTC)
 
 
-class Filter:
+class RecordFilter:
     """Decodes and selects records. All conditions that are set must hold.
 
     `key` is the entire key, as displayed; the quotes of a JSON string are optional. `text` is a case-insensitive

@@ -10,7 +10,7 @@ from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, render
 from kafkalite.console.groups import lag_of
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.live import Live
-from kafkalite.console.search import Filter, open_topic
+from kafkalite.console.search import RecordFilter, open_topic
 from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.formats.tables.registered import Schemas
 
@@ -20,7 +20,7 @@ COMMON_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", "
 RETENTION_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
 
 
-class Topics:
+class TopicOperations:
     """The operations on topics."""
 
     def __init__(self, store: kafkalite.Store, live: Live) -> None:
@@ -79,7 +79,7 @@ class Topics:
 
     def scheduled(self, topic: str) -> Row:
         """List the scheduled records that are due first."""
-        handle, decoder = open_topic(self._store, topic), Filter(schemas=Schemas(self._store))
+        handle, decoder = open_topic(self._store, topic), RecordFilter(schemas=Schemas(self._store))
         rows = []
         for one in islice(handle.scheduled(), MAX_SCHEDULED):
             key, value = decoder.decode(topic, one.key, one.value)

@@ -30,7 +30,7 @@ def is_cluster(store: Store) -> bool:
     return store.location.startswith("kafka://")
 
 
-class Part:
+class PartitionRecords:
     """Records of one partition, as columns. `sizes` has an upper bound on the bytes of each."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Destination:
         self.topic.alter(**settings)
         self.settings = {**self.settings, **settings}
 
-    def admit(self, part: Part) -> bool:
+    def admit(self, part: PartitionRecords) -> bool:
         """Change a cluster's topic settings so that it accepts these records. Return whether to restore them."""
         if not self.is_cluster:
             return False
@@ -82,7 +82,9 @@ class Destination:
             return True
         return False
 
-    def send(self, transaction: Transaction, partition: int, part: Part) -> list[Delivery[dict[int, range]]]:
+    def send(
+        self, transaction: Transaction, partition: int, part: PartitionRecords
+    ) -> list[Delivery[dict[int, range]]]:
         """Add records to a transaction."""
         timestamps_ms = self._timestamps(part.timestamps_ms)
         return [

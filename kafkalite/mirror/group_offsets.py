@@ -15,7 +15,7 @@ Committed = dict[str, dict[TopicPartition, int]]
 """The next offset of each partition, by group."""
 
 
-class GroupOffsets:
+class GroupOffsetSync:
     """The groups of one mirror."""
 
     def __init__(self, source: Store, target: Store) -> None:

@@ -1,7 +1,7 @@
 """The mirror's main loop, which runs until it has caught up or is stopped.
 
-A `Session` has both stores open. It can be killed at any moment, so there is only one recovery path: after a transient
-error, such as a full disk or an unreachable broker, the mirror closes the session and starts a new one.
+A `MirrorSession` has both stores open. It can be killed at any moment, so there is only one recovery path: after a
+transient error, such as a full disk or an unreachable broker, the mirror closes the session and starts a new one.
 """
 
 import logging
@@ -25,8 +25,8 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownTopicError,
 )
-from kafkalite.mirror.destination import Part, is_cluster, sizes_of
-from kafkalite.mirror.group_offsets import GroupOffsets
+from kafkalite.mirror.destination import PartitionRecords, is_cluster, sizes_of
+from kafkalite.mirror.group_offsets import GroupOffsetSync
 from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
 from kafkalite.mirror.progress import TOPIC, checksum, key_of, read_progress, read_settled
 
@@ -134,7 +134,7 @@ class Mirror:
                     except StoreNotFoundError:
                         target = stack.enter_context(connect(self._target, config=target_config))
                         target.admin.copy_permissions(source)
-                    session = Session(source, target, self._is_selected, self._report)
+                    session = MirrorSession(source, target, self._is_selected, self._report)
                     has_started = True
                     session.run(self._stop, until)
                 break
@@ -163,7 +163,7 @@ class Mirror:
         self._progress(self._status)
 
 
-class Session:
+class MirrorSession:
     """Two open stores and the topics that are copied between them. It cannot be used after an error."""
 
     def __init__(
@@ -182,7 +182,7 @@ class Session:
         self._topics: dict[str, MirroredTopic] = {}
         self._malformed: dict[str, CorruptRecordError] = {}
         """The topics that are not copied, because their progress cannot be read."""
-        self._groups = GroupOffsets(source, target)
+        self._groups = GroupOffsetSync(source, target)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
             self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
@@ -252,12 +252,12 @@ class Session:
     def _copy(self, stop: threading.Event) -> int:
         """Copy the records that are visible now, and return their number."""
         count = 0
-        commit = PendingCommit()
+        commit = MirrorCommit()
         for topic, batch, copied in self._new_batches():
             start = copied
             while (start := commit.add(topic, batch, start, self._commit_bytes)) < len(batch):
                 count += self._commit(commit)
-                commit = PendingCommit()
+                commit = MirrorCommit()
                 if stop.is_set():
                     return count
         return count + self._commit(commit)
@@ -272,7 +272,7 @@ class Session:
                 log.warning("topic %r was deleted in the source: its copy is kept", topic.name)
                 del self._topics[topic.name]
 
-    def _commit(self, commit: "PendingCommit") -> int:
+    def _commit(self, commit: "MirrorCommit") -> int:
         """Commit records together with the progress of their partitions."""
         if not commit.parts:
             return 0
@@ -297,11 +297,11 @@ class Session:
         return sum(topic.lag() for topic in self._topics.values())
 
 
-class PendingCommit:
+class MirrorCommit:
     """Records that will be committed together, by topic and partition."""
 
     def __init__(self) -> None:
-        self.parts: dict[tuple[MirroredTopic, int], Part] = {}
+        self.parts: dict[tuple[MirroredTopic, int], PartitionRecords] = {}
         self.size = 0
 
     def add(self, topic: MirroredTopic, batch: RawBatch, start: int, max_bytes: int) -> int:
@@ -315,7 +315,7 @@ class PendingCommit:
         if not sizes:
             return start
         end = start + len(sizes)
-        part = self.parts.setdefault((topic, batch.partition), Part())
+        part = self.parts.setdefault((topic, batch.partition), PartitionRecords())
         part.offsets += batch.offsets[start:end]
         part.timestamps_ms += batch.timestamps_ms[start:end]
         part.keys += batch.keys[start:end]

@@ -25,7 +25,7 @@ from kafkalite import OffsetConflictError, RecordBatch, Store, TopicPartition
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster
-from kafkalite.mirror.progress import Progress, RawTopic, checksum
+from kafkalite.mirror.progress import PartitionProgress, RawTopic, checksum
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -42,17 +42,19 @@ class MirroredTopic:
         self.source = origin
         self.target = destination.topic
         self.destination = destination
-        self.partitions: list[Progress] = []
+        self.partitions: list[PartitionProgress] = []
         self._source_id = source.admin.cluster_id
         self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
         self._has_cluster = destination.is_cluster or is_cluster(source)
         self._high_watermarks: Mapping[int, int] = {}
         """The source's high watermarks when it was last read."""
-        self._seen: dict[int, int] = {}
+        self._read_ends: dict[int, int] = {}
         """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
     @classmethod
-    def open_copy(cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, Progress]) -> Self:
+    def open_copy(
+        cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, PartitionProgress]
+    ) -> Self:
         """Start or resume the copy of a topic. Raises `TopicSettingsError`, `OffsetConflictError`."""
         origin = source.topic(name, create=False)
         try:
@@ -71,7 +73,7 @@ class MirroredTopic:
         mirrored.sync_settings()
         return mirrored
 
-    def _resume(self, known: Mapping[int, Progress]) -> None:
+    def _resume(self, known: Mapping[int, PartitionProgress]) -> None:
         """Load the progress of an earlier run. Raise unless the copy can be resumed from it."""
         while (one := known.get(len(self.partitions))) and one.topic_ids[1:] == self._topic_ids[1:]:
             self.partitions.append(one)
@@ -161,7 +163,7 @@ class MirroredTopic:
         new = range(len(self.partitions), count)
         ends = self.target.end_offsets(isolation_level="read_uncommitted") if new else {}
         for number in new:
-            self.partitions.append(Progress.initial(self._source_id, log_starts[number], ends[number]))
+            self.partitions.append(PartitionProgress.initial(self._source_id, log_starts[number], ends[number]))
             self.partitions[-1].topic_ids = self._topic_ids
 
     # Records
@@ -172,7 +174,7 @@ class MirroredTopic:
         return sum(max(0, ends.get(number, 0) - self._reached(number)) for number in range(len(self.partitions)))
 
     def _reached(self, number: int) -> int:
-        return max(self.partitions[number].next_offset, self._seen.get(number, 0))
+        return max(self.partitions[number].next_offset, self._read_ends.get(number, 0))
 
     def new_batches(self) -> Iterator[tuple[RawBatch, int]]:
         """Yield the visible batches that have uncopied records, each with the number of records already copied.
@@ -183,7 +185,7 @@ class MirroredTopic:
         if len(high_watermarks) > len(self.partitions):
             self.sync_settings()
         self._high_watermarks = high_watermarks
-        if high_watermarks == self._seen:
+        if high_watermarks == self._read_ends:
             return
         ends = self.source.end_offsets()
         while True:
@@ -192,7 +194,7 @@ class MirroredTopic:
                 yield from self._read(starts, {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
                 continue  # removed while they were read, unless the next check raises
-            self._seen = {number: ends[number] for number in range(len(self.partitions))}
+            self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
             return
 
     def _starts(self, log_starts: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
@@ -206,7 +208,7 @@ class MirroredTopic:
                         self.name, number, self._reached(number), log_starts[number] - 1,
                     )  # fmt: skip
                 progress.next_offset = log_starts[number]
-            if progress.next_offset < ends.get(number, 0) != self._seen.get(number):
+            if progress.next_offset < ends.get(number, 0) != self._read_ends.get(number):
                 has_last = progress.last is not None and progress.last[0] >= log_starts[number]
                 starts[number] = progress.last[0] if progress.last and has_last else progress.next_offset
         return starts

@@ -35,7 +35,7 @@ log: Final = logging.getLogger("kafkalite.mirror")
 RawTopic = Topic[bytes, bytes | None]
 
 
-class Progress:
+class PartitionProgress:
     """The progress of one partition. `last` is the offset and checksum of its last copied record."""
 
     def __init__(
@@ -79,10 +79,10 @@ class Progress:
         return progress
 
 
-class Known(NamedTuple):
+class StoredProgress(NamedTuple):
     """The latest progress of all partitions, and the error for each topic whose progress is malformed."""
 
-    progress: dict[TopicPartition, Progress]
+    progress: dict[TopicPartition, PartitionProgress]
     malformed: dict[str, CorruptRecordError]
 
 
@@ -91,7 +91,7 @@ def key_of(topic_partition: TopicPartition) -> bytes:
     return f"{topic_partition.topic}/{topic_partition.partition}".encode()
 
 
-def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: threading.Event) -> Known | None:
+def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: threading.Event) -> StoredProgress | None:
     """Return all progress that was committed before the call, or None if `stop` is set first.
 
     Mirrors of several sources share the topic, and one mirror's open transaction hides all later records. This function
@@ -123,14 +123,14 @@ def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
     return any(batch.offsets[-1] == end - 1 for batch in topic.batches(partition, start=start, until=end))
 
 
-def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> Known:
+def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> StoredProgress:
     """Read the latest record of each partition. Malformed ones are logged."""
     latest = {record.key: record for record in topic.read(until=ends or "end") if record.key != BARRIER}
-    known = Known({}, {})
+    known = StoredProgress({}, {})
     for key, record in latest.items():
         name, _, partition = (key or b"").decode(errors="replace").rpartition("/")
         try:
-            known.progress[TopicPartition(name, int(partition))] = Progress.decode(record.value or b"")
+            known.progress[TopicPartition(name, int(partition))] = PartitionProgress.decode(record.value or b"")
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
                 f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r:.200}): only "

@@ -9,7 +9,7 @@ from urllib.parse import unquote
 from kafkalite.registry import api_error, schema
 from kafkalite.registry.api_error import ApiError
 from kafkalite.registry.schema import Fields
-from kafkalite.registry.subjects import Change, Subjects, Version, encoded, key_of, new_version
+from kafkalite.registry.subjects import Change, RegistryState, Version, encoded, key_of, new_version
 
 MAX_COMPARISON_SECONDS: Final = 1.0
 """The CPU time limit for the compatibility checks of one request. Other requests wait meanwhile."""
@@ -83,7 +83,7 @@ Outcome = tuple[Any, Sequence[Change]]
 """The JSON response, or bytes to send as they are, and the records to append before it is sent."""
 
 
-def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Outcome], list[str]]:
+def route(method: str, path: str) -> tuple[Callable[[RegistryState, Request], Outcome], list[str]]:
     """Return the handler of a request, and the path segments that match `*`. Raises `ApiError`."""
     parts = [unquote(part) for part in path.strip("/").split("/")]
     methods = []
@@ -103,25 +103,25 @@ def route(method: str, path: str) -> tuple[Callable[[Subjects, Request], Outcome
 # Subjects and versions
 
 
-def _list_subjects(subjects: Subjects, request: Request) -> Outcome:
+def _list_subjects(subjects: RegistryState, request: Request) -> Outcome:
     return request.page(_subject_names(subjects, request)), ()
 
 
-def _subject_names(subjects: Subjects, request: Request) -> list[str]:
+def _subject_names(subjects: RegistryState, request: Request) -> list[str]:
     prefix = request.query.get("subjectPrefix", "").removeprefix(ALL_CONTEXTS)
     names = subjects.names(deleted=request.is_deleted_only or request.flag("deleted"))
     excluded = subjects.names() if request.is_deleted_only else ()
     return [name for name in names if name.startswith(prefix) and name not in excluded]
 
 
-def _list_versions(subjects: Subjects, request: Request) -> Outcome:
+def _list_versions(subjects: RegistryState, request: Request) -> Outcome:
     deleted = request.is_deleted_only or request.flag("deleted")
     subjects.version(request.path[0], None, deleted=deleted)
     versions = subjects.versions(request.path[0], deleted=deleted)
     return request.page([each.number for each in versions if each.is_deleted or not request.is_deleted_only]), ()
 
 
-def _version_of(subjects: Subjects, request: Request, *, deleted: bool = False) -> Version:
+def _version_of(subjects: RegistryState, request: Request, *, deleted: bool = False) -> Version:
     subject, text = request.path
     number = None if text in LATEST else int(text) if text.isdecimal() and len(text) < 11 else 0
     if number is not None and not 0 < number <= MAX_VERSION:
@@ -131,23 +131,23 @@ def _version_of(subjects: Subjects, request: Request, *, deleted: bool = False) 
     return subjects.version(subject, number, deleted=deleted or request.flag("deleted"))
 
 
-def _get_version(subjects: Subjects, request: Request) -> Outcome:
+def _get_version(subjects: RegistryState, request: Request) -> Outcome:
     return _describe(subjects, request, _version_of(subjects, request)), ()
 
 
-def _get_text(subjects: Subjects, request: Request) -> Outcome:
+def _get_text(subjects: RegistryState, request: Request) -> Outcome:
     return _text(subjects, request, _version_of(subjects, request)), ()
 
 
-def _get_referrers(subjects: Subjects, request: Request) -> Outcome:
+def _get_referrers(subjects: RegistryState, request: Request) -> Outcome:
     return request.page(subjects.referrers_of(_version_of(subjects, request))), ()
 
 
-def _describe(subjects: Subjects, request: Request, version: Version) -> dict[str, Any]:
+def _describe(subjects: RegistryState, request: Request, version: Version) -> dict[str, Any]:
     return {"schemaType": schema.AVRO, "guid": version.guid, **version.as_json(_fields(subjects, request, version))}
 
 
-def _fields(subjects: Subjects, request: Request, version: Version) -> Fields:
+def _fields(subjects: RegistryState, request: Request, version: Version) -> Fields:
     """Return a version's schema. Protobuf is text, unless the client asked for a descriptor or sent one."""
     fields = {name: value for name, value in version.fields.items() if name != schema.DESCRIPTOR}
     has_descriptor = isinstance(request.body, dict) and schema.is_serialized(request.body)
@@ -156,14 +156,14 @@ def _fields(subjects: Subjects, request: Request, version: Version) -> Fields:
     return fields
 
 
-def _text(subjects: Subjects, request: Request, version: Version) -> Any:
+def _text(subjects: RegistryState, request: Request, version: Version) -> Any:
     fields = _fields(subjects, request, version)
     return (
         fields["schema"].encode() if fields.get("schemaType") == schema.PROTOBUF else schema.document(fields["schema"])
     )
 
 
-def look_up_schema(subjects: Subjects, request: Request) -> Outcome:
+def look_up_schema(subjects: RegistryState, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
     fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
@@ -174,7 +174,7 @@ def look_up_schema(subjects: Subjects, request: Request) -> Outcome:
     return _describe(subjects, request, version), ()
 
 
-def register(subjects: Subjects, request: Request) -> Outcome:
+def register(subjects: RegistryState, request: Request) -> Outcome:
     """Add the request's schema to a subject, unless it is there already."""
     (subject,) = request.path
     _check_subject(subject)
@@ -207,7 +207,7 @@ def _check_subject(subject: str) -> None:
         raise ApiError(api_error.INVALID_SUBJECT, f"The specified subject {subject!r} is not a valid subject.")
 
 
-def _delete_subject(subjects: Subjects, request: Request) -> Outcome:
+def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
     (subject,) = request.path
     _check_writable(subjects, subject)
     live, versions = subjects.versions(subject), subjects.versions(subject, deleted=True)
@@ -232,7 +232,7 @@ def _delete_subject(subjects: Subjects, request: Request) -> Outcome:
     return [version.number for version in live], changes
 
 
-def _delete_version(subjects: Subjects, request: Request) -> Outcome:
+def _delete_version(subjects: RegistryState, request: Request) -> Outcome:
     version = _version_of(subjects, request, deleted=True)
     _check_writable(subjects, version.subject)
     label = f"Subject '{version.subject}' Version {version.number}"
@@ -250,7 +250,7 @@ def _delete_version(subjects: Subjects, request: Request) -> Outcome:
     return version.number, [version.change(is_deleted=True)]
 
 
-def _check_unreferenced(subjects: Subjects, versions: Iterable[Version]) -> None:
+def _check_unreferenced(subjects: RegistryState, versions: Iterable[Version]) -> None:
     for version in versions:
         referrers = subjects.referrers_of(version)
         if referrers:
@@ -264,7 +264,7 @@ def _check_unreferenced(subjects: Subjects, versions: Iterable[Version]) -> None
 # Schemas by id
 
 
-def _with_id(subjects: Subjects, request: Request) -> list[Version]:
+def _with_id(subjects: RegistryState, request: Request) -> list[Version]:
     """Return the versions that have the id or GUID in the path."""
     text = request.path[0].lower()
     versions = sorted(each for each in subjects.all_versions() if text in (str(each.schema_id), each.guid))
@@ -273,29 +273,29 @@ def _with_id(subjects: Subjects, request: Request) -> list[Version]:
     return versions
 
 
-def _live_with_id(subjects: Subjects, request: Request) -> list[Version]:
+def _live_with_id(subjects: RegistryState, request: Request) -> list[Version]:
     return [each for each in _with_id(subjects, request) if request.flag("deleted") or not each.is_deleted]
 
 
-def _get_schema(subjects: Subjects, request: Request) -> Outcome:
+def _get_schema(subjects: RegistryState, request: Request) -> Outcome:
     version = _with_id(subjects, request)[0]
     return {"guid": version.guid, **_fields(subjects, request, version)}, ()
 
 
-def _get_schema_text(subjects: Subjects, request: Request) -> Outcome:
+def _get_schema_text(subjects: RegistryState, request: Request) -> Outcome:
     return _text(subjects, request, _with_id(subjects, request)[0]), ()
 
 
-def _get_subjects_of_schema(subjects: Subjects, request: Request) -> Outcome:
+def _get_subjects_of_schema(subjects: RegistryState, request: Request) -> Outcome:
     return request.page(sorted({each.subject for each in _live_with_id(subjects, request)})), ()
 
 
-def _get_versions_of_schema(subjects: Subjects, request: Request) -> Outcome:
+def _get_versions_of_schema(subjects: RegistryState, request: Request) -> Outcome:
     versions = request.page(_live_with_id(subjects, request))
     return [{"subject": each.subject, "version": each.number} for each in versions], ()
 
 
-def _list_schemas(subjects: Subjects, request: Request) -> Outcome:
+def _list_schemas(subjects: RegistryState, request: Request) -> Outcome:
     names = _subject_names(subjects, request)
     latest = -1 if request.flag("latestOnly") else None
     versions = [subjects.versions(name, deleted=request.flag("deleted"))[latest:] for name in names]
@@ -306,12 +306,12 @@ def _list_schemas(subjects: Subjects, request: Request) -> Outcome:
 # Compatibility
 
 
-def _level(subjects: Subjects, subject: str) -> str:
+def _level(subjects: RegistryState, subject: str) -> str:
     level = subjects.levels.get(subject) or subjects.levels.get(None) or DEFAULT_LEVEL
     return level if level in LEVELS else DEFAULT_LEVEL
 
 
-def _differences(subjects: Subjects, subject: str, fields: Fields, versions: Sequence[Version]) -> list[str]:
+def _differences(subjects: RegistryState, subject: str, fields: Fields, versions: Sequence[Version]) -> list[str]:
     """Explain how a new schema violates the subject's compatibility level with respect to these versions."""
     level = _level(subjects, subject)
     reads_old, is_read_by_old = LEVELS[level]
@@ -333,17 +333,17 @@ def _differences(subjects: Subjects, subject: str, fields: Fields, versions: Seq
     return messages
 
 
-def _test_version(subjects: Subjects, request: Request) -> Outcome:
+def _test_version(subjects: RegistryState, request: Request) -> Outcome:
     subject, text = request.path
     is_new = text in LATEST and not subjects.versions(subject)  # then any schema is compatible
     return _test(subjects, request, [] if is_new else [_version_of(subjects, request)])
 
 
-def _test_versions(subjects: Subjects, request: Request) -> Outcome:
+def _test_versions(subjects: RegistryState, request: Request) -> Outcome:
     return _test(subjects, request, subjects.versions(request.path[0]))
 
 
-def _test(subjects: Subjects, request: Request, versions: Sequence[Version]) -> Outcome:
+def _test(subjects: RegistryState, request: Request, versions: Sequence[Version]) -> Outcome:
     fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
     schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, request.path[0], fields, versions)
@@ -357,14 +357,14 @@ def _subject_or_all(request: Request) -> str | None:
     return request.path[0] if request.path else None
 
 
-def _get_level(subjects: Subjects, request: Request) -> Outcome:
+def _get_level(subjects: RegistryState, request: Request) -> Outcome:
     subject = _subject_or_all(request)
     if subject is not None and subject not in subjects.levels and not request.flag("defaultToGlobal"):
         raise ApiError(api_error.NO_LEVEL, f"Subject '{subject}' does not have subject-level compatibility configured")
     return {"compatibilityLevel": _level(subjects, subject or "")}, ()
 
 
-def _set_level(_: Subjects, request: Request) -> Outcome:
+def _set_level(_: RegistryState, request: Request) -> Outcome:
     for subject in request.path:
         _check_subject(subject)
     settings = request.body if isinstance(request.body, dict) else {}
@@ -379,29 +379,29 @@ def _set_level(_: Subjects, request: Request) -> Outcome:
     return {"compatibility": level}, [(key, encoded({"compatibilityLevel": level}))]
 
 
-def _delete_level(subjects: Subjects, request: Request) -> Outcome:
+def _delete_level(subjects: RegistryState, request: Request) -> Outcome:
     response, _ = _get_level(subjects, request)
     return response, [(key_of("CONFIG", _subject_or_all(request)), None)]
 
 
-def _mode(subjects: Subjects, subject: str) -> str:
+def _mode(subjects: RegistryState, subject: str) -> str:
     return subjects.modes.get(subject) or subjects.modes.get(None) or WRITABLE
 
 
-def _check_writable(subjects: Subjects, subject: str) -> None:
+def _check_writable(subjects: RegistryState, subject: str) -> None:
     mode = _mode(subjects, subject)
     if mode != WRITABLE:
         raise ApiError(api_error.READ_ONLY, f"Subject {subject} is in {mode} mode: set it to {WRITABLE} first")
 
 
-def _get_mode(subjects: Subjects, request: Request) -> Outcome:
+def _get_mode(subjects: RegistryState, request: Request) -> Outcome:
     subject = _subject_or_all(request)
     if subject is not None and subject not in subjects.modes and not request.flag("defaultToGlobal"):
         raise ApiError(api_error.NO_MODE, f"Subject '{subject}' does not have subject-level mode configured")
     return {"mode": _mode(subjects, subject or "")}, ()
 
 
-def _set_mode(_: Subjects, request: Request) -> Outcome:
+def _set_mode(_: RegistryState, request: Request) -> Outcome:
     for subject in request.path:
         _check_subject(subject)
     mode = request.body.get("mode") if isinstance(request.body, dict) else None
@@ -410,12 +410,12 @@ def _set_mode(_: Subjects, request: Request) -> Outcome:
     return {"mode": mode}, [(key_of("MODE", _subject_or_all(request)), encoded({"mode": mode}))]
 
 
-def _delete_mode(subjects: Subjects, request: Request) -> Outcome:
+def _delete_mode(subjects: RegistryState, request: Request) -> Outcome:
     response, _ = _get_mode(subjects, request)
     return response, [(key_of("MODE", _subject_or_all(request)), None)]
 
 
-ROUTES: Final[Mapping[tuple[str, str], Callable[[Subjects, Request], Outcome]]] = {
+ROUTES: Final[Mapping[tuple[str, str], Callable[[RegistryState, Request], Outcome]]] = {
     ("GET", ""): lambda *_: ({}, ()),
     ("GET", "subjects"): _list_subjects,
     ("POST", "subjects/*"): look_up_schema,

@@ -1,7 +1,7 @@
 """Validates JSON Schemas, and translates them to constraints that are the same for all drafts.
 
-A `Node` is a subschema: a document must satisfy all of its constraints. References are resolved, so nodes may form
-cycles. Annotations, `format` and unknown keywords are dropped, because they never reject a document.
+A `SchemaNode` is a subschema: a document must satisfy all of its constraints. References are resolved, so nodes may
+form cycles. Annotations, `format` and unknown keywords are dropped, because they never reject a document.
 
 A schema without `$schema` may use the keywords of any draft: Java clients assume draft 7, and Pydantic writes 2020-12.
 """
@@ -48,7 +48,7 @@ _IN_PLACE: Final = frozenset(
 
 
 @dataclass(eq=False)
-class Node:
+class SchemaNode:
     """A subschema."""
 
     constraints: list["Constraint"] = field(default_factory=list)
@@ -71,12 +71,12 @@ class Constraint:
 
     keyword: str
     value: Any = None
-    nodes: tuple[Node, ...] = ()
+    nodes: tuple[SchemaNode, ...] = ()
 
 
-ANYTHING: Final = Node()
+ANYTHING: Final = SchemaNode()
 """Also stands for an absent keyword."""
-NOTHING: Final = Node([Constraint("type", frozenset())])
+NOTHING: Final = SchemaNode([Constraint("type", frozenset())])
 
 
 def key(value: Any) -> tuple[str, Any]:
@@ -101,7 +101,7 @@ def matcher(pattern: str) -> Any:
     return jsonschema_rs.Draft7Validator({"pattern": pattern}, pattern_options=jsonschema_rs.RegexOptions())
 
 
-def translate(document: Any, references: Iterable[tuple[str, Any]], *, is_strict: bool) -> Node:
+def translate(document: Any, references: Iterable[tuple[str, Any]], *, is_strict: bool) -> SchemaNode:
     """Return the root of a schema, given the schemas that it refers to by name. Raises `ValueError`.
 
     Without `is_strict`, for a schema that is already registered, its form and its patterns are not validated.
@@ -152,12 +152,12 @@ class _Translator:
         self._patterns: set[str] = set()
         self._by_uri: dict[str, Any] = dict(self._documents)
         self._scopes: dict[int, _Scope] = {}
-        self._nodes: dict[int, Node] = {}
+        self._nodes: dict[int, SchemaNode] = {}
         self._pending: list[Any] = []
         for name, each in self._documents.items():
             self._index(each, _Scope(name, _draft(each)))
 
-    def run(self) -> Node:
+    def run(self) -> SchemaNode:
         root = self._node(self._documents[""])
         for schema in self._pending:  # the list grows
             self._nodes[id(schema)].constraints += self._constraints(schema)
@@ -190,17 +190,17 @@ class _Translator:
                         list(value.values()) if keyword in _SCHEMA_MAPS and type(value) is dict else value, scope
                     )
 
-    def _node(self, schema: Any) -> Node:
+    def _node(self, schema: Any) -> SchemaNode:
         if isinstance(schema, bool):
-            return Node() if schema else NOTHING
+            return SchemaNode() if schema else NOTHING
         if not isinstance(schema, dict):
             raise ValueError(f"{json.dumps(schema)[:100]} is not a schema")  # noqa: TRY004  (as above)
         if id(schema) not in self._nodes:
-            self._nodes[id(schema)] = Node()
+            self._nodes[id(schema)] = SchemaNode()
             self._pending.append(schema)
         return self._nodes[id(schema)]
 
-    def _child(self, schema: Mapping[str, Any], *keywords: str) -> Node:
+    def _child(self, schema: Mapping[str, Any], *keywords: str) -> SchemaNode:
         """Return the node of the first of these keywords that a schema has."""
         return next((self._node(schema[keyword]) for keyword in keywords if keyword in schema), ANYTHING)
 
@@ -287,7 +287,9 @@ class _Translator:
             yield Constraint("propertyNames", None, (self._node(schema["propertyNames"]),))
         for keyword in ("dependencies", "dependentRequired", "dependentSchemas"):
             for name, value in sorted(schema.get(keyword, {}).items()):
-                node = Node([Constraint("required", frozenset(value))]) if type(value) is list else self._node(value)
+                node = (
+                    SchemaNode([Constraint("required", frozenset(value))]) if type(value) is list else self._node(value)
+                )
                 yield Constraint("dependencies", name, (node,))
 
     def _array_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:

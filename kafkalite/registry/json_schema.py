@@ -14,7 +14,7 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Any, Final
 
-from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, Node, key, matcher
+from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, SchemaNode, key, matcher
 
 MAX_STEPS: Final = 200_000
 """The maximum number of claims in a proof."""
@@ -38,7 +38,7 @@ class _UndecidedError(Exception):
     """The comparison cannot continue."""
 
 
-def difference(reader: Node, writer: Node, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: SchemaNode, writer: SchemaNode, is_timed_out: Callable[[], bool] = bool) -> str | None:
     """Explain why the reader's schema may reject a document that the writer's accepts, or return None."""
     try:
         problem = _Proof(is_timed_out).accepts(reader, _flatten([writer]))
@@ -76,7 +76,7 @@ class _Proof:
                 self._assumed.popitem()
         return problem
 
-    def accepts(self, reader: Node, premises: Premises) -> str | None:
+    def accepts(self, reader: SchemaNode, premises: Premises) -> str | None:
         """Prove that the reader accepts every value that satisfies the premises."""
         return self._claim((reader, premises), (self._follows(each, premises) for each in _flatten([reader])))
 
@@ -85,10 +85,10 @@ class _Proof:
             return False
         return all(map(self._is_same_node, first.nodes, second.nodes))
 
-    def _is_same_node(self, first: Node, second: Node) -> bool:
+    def _is_same_node(self, first: SchemaNode, second: SchemaNode) -> bool:
         return self._claim((first, second), self._differences(first, second)) is None
 
-    def _differences(self, first: Node, second: Node) -> Iterator[str]:
+    def _differences(self, first: SchemaNode, second: SchemaNode) -> Iterator[str]:
         if (first is ANYTHING) != (second is ANYTHING) or len(first.constraints) != len(second.constraints):
             yield "they differ"
         elif not all(map(self._is_same, first.constraints, second.constraints)):
@@ -134,7 +134,7 @@ class _Proof:
         others = tuple(each for each in premises if each.keyword != "not")
         return any(self.accepts(node, others) is None for each in _having(premises, "not") for node in each.nodes)
 
-    def _excludes(self, node: Node, premises: Premises) -> bool:
+    def _excludes(self, node: SchemaNode, premises: Premises) -> bool:
         return self.accepts(NOTHING, _with(premises, node)) is None
 
     def _apply_rule(self, goal: Constraint, premises: Premises, types: frozenset[str]) -> str | None:
@@ -177,7 +177,7 @@ class _Proof:
                 return any(self._is_wider_count(goal, each) for each in similar)
         return False
 
-    def _is_subset(self, inner: Node, outer: Node) -> bool:
+    def _is_subset(self, inner: SchemaNode, outer: SchemaNode) -> bool:
         return self.accepts(outer, _flatten([inner])) is None
 
     def _is_wider_conditional(self, goal: Constraint, premise: Constraint) -> bool:
@@ -237,7 +237,7 @@ def _at(path: str, problem: str | None) -> str | None:
 # Premises
 
 
-def _flatten(nodes: Iterable[Node]) -> Premises:
+def _flatten(nodes: Iterable[SchemaNode]) -> Premises:
     """Return the constraints of these nodes, with `allOf` and references replaced by their contents."""
     constraints = []
     pending = list(nodes)
@@ -252,7 +252,7 @@ def _flatten(nodes: Iterable[Node]) -> Premises:
     return tuple(dict.fromkeys(constraints))
 
 
-def _with(premises: Premises, node: Node) -> Premises:
+def _with(premises: Premises, node: SchemaNode) -> Premises:
     return tuple(dict.fromkeys((*premises, *_flatten([node]))))
 
 
@@ -316,7 +316,7 @@ def _negation(choice: Constraint, index: int) -> Constraint:
     return Constraint("not", None, choice.nodes[:index] + choice.nodes[index + 1 :])
 
 
-def _exactly(value: tuple[str, Any]) -> Node:
+def _exactly(value: tuple[str, Any]) -> SchemaNode:
     """Return constraints that describe one value, given its key."""
     kind, content = value
     constraints = [Constraint("value"), Constraint("enum", frozenset([value]))]
@@ -331,7 +331,7 @@ def _exactly(value: tuple[str, Any]) -> Node:
         positions = {name: index for index, (name, _) in enumerate(content)}
         nodes = (*(_exactly(part) for _, part in content), NOTHING)
         constraints += [Constraint("properties", (positions, ()), nodes), Constraint("required", frozenset(positions))]
-    return Node(constraints)
+    return SchemaNode(constraints)
 
 
 def _value_rule(goal: Constraint, premises: Premises, types: frozenset[str]) -> bool:
@@ -364,12 +364,12 @@ def _matches(pattern: str, text: str) -> bool:
         raise _UndecidedError(f"cannot determine in linear time whether {pattern!r} matches {text!r}") from None
 
 
-def _patterns(constraint: Constraint) -> dict[str, Node]:
+def _patterns(constraint: Constraint) -> dict[str, SchemaNode]:
     names, patterns = constraint.value
     return dict(zip(patterns, constraint.nodes[len(names) : -1], strict=True))
 
 
-def _property_nodes(constraint: Constraint, name: str) -> Sequence[Node]:
+def _property_nodes(constraint: Constraint, name: str) -> Sequence[SchemaNode]:
     """Return the subschemas that apply to a property."""
     positions = constraint.value[0]
     nodes = [constraint.nodes[positions[name]]] if name in positions else []
@@ -381,7 +381,7 @@ def _property_premises(premises: Premises, name: str) -> Premises:
     return _flatten(node for each in _having(premises, "properties") for node in _property_nodes(each, name))
 
 
-def _candidates(premise: Constraint, pattern: str | None, excluded: Iterable[str]) -> list[Node]:
+def _candidates(premise: Constraint, pattern: str | None, excluded: Iterable[str]) -> list[SchemaNode]:
     """Return subschemas of which one applies to an unnamed property that matches a pattern, or none of `excluded`."""
     patterns = _patterns(premise)
     if pattern in patterns:

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from kafkalite import KafkaTimeoutError, OffsetConflictError, Store
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
-from kafkalite.registry.subjects import Change, Subjects
+from kafkalite.registry.subjects import Change, RegistryState
 
 TOPIC: Final = "_schemas"
 """The name that Confluent's registry uses."""
@@ -29,9 +29,9 @@ class SchemaLog:
 
     def _open(self) -> None:
         self._topic = self._store.topic(TOPIC, partitions=1, cleanup_policy="compact")
-        self._subjects = Subjects()
+        self._subjects = RegistryState()
 
-    def run(self, decide: Callable[[Subjects], tuple[R, Sequence[Change]]]) -> R:
+    def run(self, decide: Callable[[RegistryState], tuple[R, Sequence[Change]]]) -> R:
         """Call `decide` with the current state, append the records that it returns, and return its result.
 
         If another process appends meanwhile, `decide` is called again with the new state. Read-only calls do not wait
@@ -80,7 +80,7 @@ class SchemaLog:
         try:
             records = self._topic.read(0, start=self._subjects.end, until=end)
         except OffsetOutOfRangeError:  # records or the entire topic were deleted
-            self._subjects = Subjects()
+            self._subjects = RegistryState()
             records = self._topic.read(0, until=end)
         for record in records:
             self._subjects.apply(record.key, record.value)

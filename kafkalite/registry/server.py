@@ -20,7 +20,7 @@ from kafkalite.registry.api import Outcome, Request, look_up_schema, register, r
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
-from kafkalite.registry.subjects import Subjects
+from kafkalite.registry.subjects import RegistryState
 from kafkalite.server.http.gate import gate_of
 from kafkalite.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.server.security.authorizer import ClientIdentity
@@ -134,8 +134,8 @@ class _Handler(Handler):
         request = Request(path, dict(parse_qsl(address.query)), _json(body))
         request.check_query()
 
-        def decide(subjects: Subjects) -> Outcome:
-            if handler is register and self.missing_right(client, "WRITE", "TOPIC", TOPIC):
+        def decide(subjects: RegistryState) -> Outcome:
+            if handler is register and self.authorization_error(client, "WRITE", "TOPIC", TOPIC):
                 with contextlib.suppress(ApiError):  # it may only find a schema that the subject already has
                     subjects.version(path[0], None)
                     return look_up_schema(subjects, request._replace(query={**request.query, "deleted": "false"}))
@@ -145,7 +145,7 @@ class _Handler(Handler):
         return self.server.schemas.run(decide)
 
     def _authorize(self, client: ClientIdentity, operation: Literal["READ", "WRITE"]) -> None:
-        if message := self.missing_right(client, operation, "TOPIC", TOPIC):
+        if message := self.authorization_error(client, operation, "TOPIC", TOPIC):
             raise ApiError(FORBIDDEN, message)
 
 

@@ -51,7 +51,7 @@ class Version(NamedTuple):
         return self.key, encoded({**self.as_json(self.fields), **guid, "deleted": is_deleted})
 
 
-class Subjects:
+class RegistryState:
     """The state after all records up to the offset `end`."""
 
     def __init__(self) -> None:

@@ -55,7 +55,7 @@ class Message(NamedTuple):
     body: bytes = b""
 
     @property
-    def facts(self) -> Any:
+    def json(self) -> Any:
         """The body, as JSON; raises `ValueError` for any other."""
         try:
             return json.loads(self.body)
@@ -63,12 +63,12 @@ class Message(NamedTuple):
             raise ValueError("a message is nested too deeply") from error
 
 
-def facts(**given: object) -> bytes:
+def json_body(**given: object) -> bytes:
     """Encode a JSON body."""
     return json.dumps(given).encode()
 
 
-class Connection:
+class ReplicationConnection:
     """A connection between two hosts. Raises `OSError`, also for a message that is malformed."""
 
     def __init__(self, connected: socket.socket, timeout: float) -> None:
@@ -98,7 +98,7 @@ class Connection:
             at += count
         return bytes(data)
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Shut the connection down; the thread that uses it then closes it."""
         with contextlib.suppress(OSError):  # the TLS shutdown would turn off encryption while a thread is still sending
             socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
@@ -108,14 +108,14 @@ class Connection:
         self.socket.close()
 
 
-def connect(address: tuple[str, int], timeout: float, secret: Secret | None = None) -> Connection:
+def connect(address: tuple[str, int], timeout: float, secret: Secret | None = None) -> ReplicationConnection:
     """Connect to a host; each call on the connection then takes at most `timeout` seconds."""
     connected = socket.create_connection(address, timeout)
     with starting_tls():
-        return Connection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
+        return ReplicationConnection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
 
 
-def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Connection:
+def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> ReplicationConnection:
     """Accept a connection; the server side of `connect`."""
     accepted.settimeout(timeout)
     if secret is None:
@@ -123,10 +123,10 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Co
     else:
         with starting_tls():
             accepted = secret.accepting.wrap_socket(accepted, server_side=True)
-    return Connection(accepted, timeout)
+    return ReplicationConnection(accepted, timeout)
 
 
-def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret | None) -> Connection:
+def connect_to_trusted(address: tuple[str, int], timeout: float, secret: Secret | None) -> ReplicationConnection:
     """Like `connect`, for a connection that carries the store's data: reject another user who has taken the port."""
     connection = connect(address, timeout, secret)
     try:

@@ -20,11 +20,11 @@ TIMEOUT: Final = 1.0
 PREFIX: Final = "kafkalite"
 
 
-class Unanswered(Exception):  # noqa: N818  (a signal: the request may still take effect)
-    """No member of etcd answered."""
+class EtcdUnavailableError(Exception):
+    """No member of etcd answered. The request may still take effect."""
 
 
-class Found(NamedTuple):
+class VersionedValue(NamedTuple):
     """A value and the revision at which it was written; None and 0 if the key does not exist."""
 
     value: Any
@@ -50,26 +50,26 @@ class Etcd:
         self._last = 0
         """The member that answered last: it is tried first."""
 
-    def get(self, *names: str) -> list[Found]:
+    def get(self, *names: str) -> list[VersionedValue]:
         """Return the values as of one revision."""
         wanted = [{"request_range": {"key": self._key(name)}} for name in names]
         answer = self.call("kv/txn", {"success": wanted})
-        return [_found(one["response_range"]) for one in answer["responses"]]
+        return [_versioned_value(one["response_range"]) for one in answer["responses"]]
 
     def put(self, name: str, value: object) -> None:
         """Write a value unconditionally."""
-        self.call("kv/put", {"key": self._key(name), "value": _text(json.dumps(value))})
+        self.call("kv/put", {"key": self._key(name), "value": _base64(json.dumps(value))})
 
-    def replace(self, name: str, found: Found, value: object) -> tuple[bool, Found]:
+    def replace(self, name: str, found: VersionedValue, value: object) -> tuple[bool, VersionedValue]:
         """Write a value if the current one is `found`. Return whether the value is now stored, and the current value.
 
         The value must be unique, so that an earlier request that succeeded without a response can be recognized.
         Revisions alone prove nothing, because they restart if etcd loses its data.
         """
-        key, text = self._key(name), _text(json.dumps(value))
+        key, text = self._key(name), _base64(json.dumps(value))
         compared: list[dict[str, Any]] = [{"key": key, "target": "MOD", "mod_revision": found.revision}]
         if found.revision:
-            compared.append({"key": key, "target": "VALUE", "value": _text(json.dumps(found.value))})
+            compared.append({"key": key, "target": "VALUE", "value": _base64(json.dumps(found.value))})
         answer = self.call(
             "kv/txn",
             {
@@ -79,15 +79,15 @@ class Etcd:
             },
         )
         if answer.get("succeeded"):
-            return True, Found(value, int(answer["header"]["revision"]))
-        found = _found(answer["responses"][0]["response_range"])
+            return True, VersionedValue(value, int(answer["header"]["revision"]))
+        found = _versioned_value(answer["responses"][0]["response_range"])
         return found.value == value, found
 
     def _key(self, name: str) -> str:
-        return _text(f"{self._prefix}/{name}")
+        return _base64(f"{self._prefix}/{name}")
 
     def call(self, path: str, request: object) -> Any:
-        """Return the response of the first member that responds; raise `Unanswered` if none does."""
+        """Return the response of the first member that responds; raise `EtcdUnavailableError` if none does."""
         reason: object = None
         for number in range(len(self._urls)):
             at = (self._last + number) % len(self._urls)
@@ -102,7 +102,7 @@ class Etcd:
                     self._connections.pop(at)[0].close()
             else:
                 return answer
-        raise Unanswered(f"etcd did not answer: {reason}")
+        raise EtcdUnavailableError(f"etcd did not answer: {reason}")
 
     def close(self) -> None:
         """Close all connections."""
@@ -160,12 +160,14 @@ def _post(connection: http.client.HTTPConnection, headers: dict[str, str], path:
     return json.loads(data)
 
 
-def _text(text: str) -> str:
+def _base64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def _found(answer: Any) -> Found:
+def _versioned_value(answer: Any) -> VersionedValue:
     rows = answer.get("kvs")
     return (
-        Found(json.loads(base64.b64decode(rows[0]["value"])), int(rows[0]["mod_revision"])) if rows else Found(None, 0)
+        VersionedValue(json.loads(base64.b64decode(rows[0]["value"])), int(rows[0]["mod_revision"]))
+        if rows
+        else VersionedValue(None, 0)
     )

@@ -19,14 +19,14 @@ from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.log import log
-from kafkalite.replication.etcd import Etcd, Unanswered
-from kafkalite.replication.member import Member
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
+from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.record import RECORD, LeadershipRecord
 from kafkalite.replication.secret import Secret
 from kafkalite.system import disk
 
-END_SECONDS: Final = 5.0
-PAUSE: Final = 0.5
+SHUTDOWN_SECONDS: Final = 5.0
+RETRY_SECONDS: Final = 0.5
 MAX_LOG_BYTES: Final = 4 << 20
 """A larger log is moved to `etcd.log.1`."""
 LOG_TAIL_BYTES: Final = 1 << 13
@@ -37,7 +37,7 @@ class EtcdProcess:
     """An etcd with its data in `directory`. One left running by a killed process is used until it exits."""
 
     def __init__(
-        self, directory: Path, name: str, members: Mapping[str, Member], is_new: Callable[[Member], bool]
+        self, directory: Path, name: str, members: Mapping[str, ClusterMember], is_new: Callable[[ClusterMember], bool]
     ) -> None:
         """Start etcd. `is_new` checks whether another host's etcd has no data either."""
         self._ending = threading.Event()
@@ -46,7 +46,7 @@ class EtcdProcess:
         self._me = me = members[name]
         self._members = members
         self._is_new = is_new
-        self._thread = threading.Thread(target=self._keep, name="kafkalite-etcd", daemon=True)
+        self._thread = threading.Thread(target=self._supervise, name="kafkalite-etcd", daemon=True)
         self.log_path = directory / "etcd.log"
         self.ports = f"{me.port + 2} and {me.port + 3}"
         self._failure = ""
@@ -59,7 +59,7 @@ class EtcdProcess:
                 "`etcd`, which the hosts use to elect a leader, is not installed: install it (Debian, Ubuntu: apt "
                 "install etcd-server; macOS: brew install etcd), or use a running one with --etcd URL"
             )
-        self.has_data = self._finds_data() or _answers(me)
+        self.has_data = self._finds_data() or _is_listening(me)
         disk.make_directory(directory)
         self._refuse_links()
         tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
@@ -85,9 +85,9 @@ class EtcdProcess:
         """Return whether etcd has data. The directory alone proves nothing: it may be an empty mount point."""
         return (self._directory / "data" / "member" / "wal").exists()
 
-    def _keep(self) -> None:
+    def _supervise(self) -> None:
         """Start etcd, and restart it whenever it exits unexpectedly."""
-        while _answers(self._me) and not self._ending.wait(END_SECONDS):
+        while _is_listening(self._me) and not self._ending.wait(SHUTDOWN_SECONDS):
             pass
         while (state := self._state()) is not None:
             try:
@@ -96,7 +96,7 @@ class EtcdProcess:
             except (KafkaliteError, OSError) as error:
                 failure = f"etcd could not be started: {error}"
             previous, self._failure = self._failure, failure
-            if not self._ending.wait(PAUSE) and failure != previous:
+            if not self._ending.wait(RETRY_SECONDS) and failure != previous:
                 log().error("%s. It is restarted; its log is %s", failure, self.log_path)
 
     def _run(self, state: str) -> int:
@@ -116,12 +116,12 @@ class EtcdProcess:
                         shutil.copyfile(self.log_path, self.log_path.with_suffix(".log.1"))
                         output.truncate(0)
                 with contextlib.suppress(subprocess.TimeoutExpired):
-                    return self._process.wait(END_SECONDS)
+                    return self._process.wait(SHUTDOWN_SECONDS)
                 self._failure = ""
 
     def problem(self) -> str:
         """Return why this host's etcd is not running; empty if it is."""
-        if self._failure or _answers(self._me):
+        if self._failure or _is_listening(self._me):
             return self._failure
         return "its etcd is not running"
 
@@ -145,26 +145,26 @@ class EtcdProcess:
         The etcd cluster is new if no host has data. A member without data must not start while another one may have
         some: together with a member that missed the latest changes, it would form a majority that does not know them.
         """
-        is_told = False
+        has_warned = False
         while not self._ending.is_set():
             if self._finds_data():
                 return "new"  # ignored when there is data
             others = [one for one in self._members.values() if one.name != self._me.name]
             state = None
-            with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(Unanswered):
+            with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(EtcdUnavailableError):
                 state = self._join(etcd)
             if state is not None:
                 return state
             if all(map(self._is_new, others)):
                 return "new"
-            if not is_told:
-                is_told = True
+            if not has_warned:
+                has_warned = True
                 log().warning(
                     "host %s has no etcd data, and is waiting for all hosts, or for a majority of an existing etcd "
                     "cluster",
                     self._me.name,
                 )
-            self._ending.wait(PAUSE)
+            self._ending.wait(RETRY_SECONDS)
         return None
 
     def _join(self, etcd: Etcd) -> str | None:
@@ -178,7 +178,7 @@ class EtcdProcess:
         if known is not None and known.get("name") and not known.get("clientURLs"):
             return "new"
         if value := etcd.get(RECORD)[0].value:
-            self._members = LeadershipRecord(**value).located(self._members)
+            self._members = LeadershipRecord(**value).with_current_addresses(self._members)
         if self._members[me.name] != me or (known is None and len(members) >= len(self._members)):
             self._failure = f"etcd has host {me.name} at another address: run `kafkalite cluster replace`"
             return None
@@ -195,7 +195,7 @@ class EtcdProcess:
         if self._process is not None:
             self._process.terminate()
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(END_SECONDS)
+                self._process.wait(SHUTDOWN_SECONDS)
             self._process.kill()
         else:
             self._stop_orphan()
@@ -209,13 +209,13 @@ class EtcdProcess:
                     os.kill(pid, signal.SIGTERM)
 
 
-def own_etcd(members: Sequence[Member]) -> Etcd:
+def own_etcd(members: Sequence[ClusterMember]) -> Etcd:
     """Return a client for the etcd that these hosts run."""
     secret = members[0].secret
     return Etcd([one.etcd_client for one in members], None if secret is None else secret.connecting)
 
 
-def _check_is_protected(listening: Member, members: Mapping[str, Member]) -> None:
+def _check_is_protected(listening: ClusterMember, members: Mapping[str, ClusterMember]) -> None:
     """Raise `ConfigError` if etcd would be open to the network, or its members could not verify each other."""
     secret = listening.secret
     if secret is None and not ip_address(listening.host).is_loopback:
@@ -245,7 +245,7 @@ def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
     return [*options, "--client-cert-auth", "--peer-client-cert-auth", prefix + SKIP_ADDRESS_CHECK]
 
 
-def _answers(me: Member) -> bool:
+def _is_listening(me: ClusterMember) -> bool:
     try:
         socket.create_connection((me.host, me.port + 2), timeout=1).close()
     except OSError:

@@ -38,19 +38,19 @@ from kafkalite.replication.connection import (
     HELLO,
     STATUS,
     TAIL,
-    Connection,
     Message,
-    facts,
+    ReplicationConnection,
+    json_body,
 )
-from kafkalite.replication.etcd import Etcd, Unanswered, existing_etcd
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
-from kafkalite.replication.leader import LATE
-from kafkalite.replication.member import Member, addresses, parse_peers
-from kafkalite.replication.node import POLL_SECONDS, Node, refuse_if_incompatible
+from kafkalite.replication.leader import REPLICA_TIMEOUT
+from kafkalite.replication.member import ClusterMember, addresses, parse_peers
+from kafkalite.replication.node import POLL_SECONDS, ReplicationNode, refuse_if_incompatible
 from kafkalite.replication.port import Port
 from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
-from kafkalite.replication.status import ask, ask_host, peer_problems
+from kafkalite.replication.status import peer_problems, request_status
 from kafkalite.replication.versions import own_versions
 from kafkalite.server.cluster_metadata import Brokers, ForwardedRequest, Replication
 from kafkalite.server.http.probe import Probe
@@ -63,8 +63,6 @@ from kafkalite.storage.opening import new_replica_id
 from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk, health
 from kafkalite.system.clock import Deadline, sleep
-
-__all__ = ["NEW_HOST", "Host", "ask", "ask_host"]
 
 T = TypeVar("T")
 
@@ -106,7 +104,7 @@ class Host:
         *,
         insecure: bool = False,
         config: ConfigMapping | None = None,
-        alongside: Callable[[Store], contextlib.AbstractContextManager[_Uploader]] | None = None,
+        make_uploader: Callable[[Store], contextlib.AbstractContextManager[_Uploader]] | None = None,
     ) -> None:
         if not disk.CAN_REPLICATE:
             raise UnsupportedError(
@@ -132,17 +130,17 @@ class Host:
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
-        self._alongside = alongside
+        self._make_uploader = make_uploader
         """The uploader of a continuous backup. It is closed after the server, and before this host steps down."""
         self.lacks_last_upload = False
         self._used_ports: set[int] = set()
-        self._is_reached = False
+        self._is_reachable = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
         self._urls = list(etcd)
         self._ending = threading.Event()
-        self._node: Node | None = None
-        self._leader: Connection | None = None
+        self._node: ReplicationNode | None = None
+        self._leader: ReplicationConnection | None = None
         """The connection over which a copy is received."""
         self._own_etcd: EtcdProcess | None = None
         self._problem = ""
@@ -159,12 +157,16 @@ class Host:
         """Return the state for probes and metrics. Any thread may call this."""
         node = self._node
         if node is None:
-            return BrokerState(self._probe.counters, failure=health.failure(), obstacle=f"this host {self._role}")
+            return BrokerState(
+                self._probe.counters, failure=health.failure(), not_ready_reason=f"this host {self._role}"
+            )
         state, leader = self._probe.state(), node.leader
-        is_restarting = node.changed.is_set() or bool(state.obstacle)
+        is_restarting = node.changed.is_set() or bool(state.not_ready_reason)
         return state._replace(
             failure=state.failure or node.failure(),
-            obstacle="this host is starting or stopping its server" if is_restarting else node.obstacle(),
+            not_ready_reason="this host is starting or stopping its server"
+            if is_restarting
+            else node.not_ready_reason(),
             is_leader=leader is not None and node.is_leading,
             has_leader=node.has_leader,
             replicas=len(node.members),
@@ -178,7 +180,7 @@ class Host:
         if self._node is not None:
             self._node.changed.set()
         if self._leader is not None:
-            self._leader.hang_up()
+            self._leader.disconnect()
 
     def run(self) -> None:
         """Run until `stop`. Raise `ConfigError` if this host cannot participate, or its store must not be replaced."""
@@ -191,7 +193,7 @@ class Host:
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
         try:
             role = NEW_HOST if self._own_etcd is not None and not self._own_etcd.has_data else "waits for etcd"
-            with self._answering(role):
+            with self._serving_status(role):
                 self._record(etcd)
             while not self._ending.is_set():
                 if self._run_store(etcd) and not self._ending.is_set():
@@ -204,8 +206,8 @@ class Host:
     def _run_store(self, etcd: Etcd) -> bool:
         """Run with this host's store; return whether it needs a copy of the leader's instead."""
         self._published, self._problem = None, ""
-        with self._answering("waits for the cluster"):
-            record = self._record_or_founding(etcd)
+        with self._serving_status("waits for the cluster"):
+            record = self._record_or_bootstrap(etcd)
             if self._ending.is_set():
                 return False
             self._role = "opens its store"
@@ -224,23 +226,23 @@ class Host:
 
     # Waiting
 
-    def _answering(
-        self, role: str, on_hello: Callable[[Connection, Message], object] = lambda *_: None
+    def _serving_status(
+        self, role: str, on_hello: Callable[[ReplicationConnection, Message], object] = lambda *_: None
     ) -> "contextlib.closing[Port]":
         """Open the replication port for a block in which this host has no node, and respond to status requests."""
 
-        def serve(connection: Connection, greeting: Message) -> None:
+        def serve(connection: ReplicationConnection, greeting: Message) -> None:
             if greeting.kind == HELLO:
                 on_hello(connection, greeting)
             elif greeting.kind == STATUS:
-                status = facts(
+                status = json_body(
                     role=self._role, members=addresses(self.members), epoch=self._stored_epoch(),
                     problem=self._problem, versions=own_versions(),
                 )  # fmt: skip
                 connection.send(Message(STATUS, body=status))
 
         self._role = role
-        return contextlib.closing(Port(self._listening(), self._secret, 2 * LATE, serve))
+        return contextlib.closing(Port(self._listening(), self._secret, 2 * REPLICA_TIMEOUT, serve))
 
     def _stored_epoch(self) -> int | None:
         """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
@@ -255,10 +257,10 @@ class Host:
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
 
-    def _wait(self, obstacle: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
-        """Return when `obstacle` returns an empty string or this host stops. Log the reason while waiting."""
+    def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
+        """Return when `not_ready_reason` returns an empty string or this host stops. Log the reason while waiting."""
         report, logged, before = Deadline(REPORT_SECONDS), "", self._problem
-        while not self._ending.is_set() and (found := obstacle()):
+        while not self._ending.is_set() and (found := not_ready_reason()):
             if report.passed():
                 report, self._problem = Deadline(REPORT_SECONDS), "; ".join([found, *details()])
                 if self._problem != logged:
@@ -275,20 +277,20 @@ class Host:
         """
         value = None
 
-        def obstacle() -> str:
+        def not_ready_reason() -> str:
             nonlocal value
             try:
                 value = etcd.get(RECORD)[0].value
-            except Unanswered as error:
+            except EtcdUnavailableError as error:
                 return str(error)
             return ""
 
-        self._wait(obstacle, self._etcd_problems)
+        self._wait(not_ready_reason, self._etcd_problems)
         if not value:
             return None
         record = LeadershipRecord(**value)
         record.check_address(self.members[self.name])
-        self.members = record.located(self.members)
+        self.members = record.with_current_addresses(self.members)
         return record
 
     def _etcd_problems(self) -> list[str]:
@@ -299,19 +301,19 @@ class Host:
         found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
         return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 
-    def _record_or_founding(self, etcd: Etcd) -> LeadershipRecord | None:
+    def _record_or_bootstrap(self, etcd: Etcd) -> LeadershipRecord | None:
         """Like `_record`, but before initializing a replicated store, wait until every peer confirms that it has none.
 
         Otherwise an empty directory or an old backup could replace the real store after etcd loses its data.
         """
         record = None
 
-        def obstacle() -> str:
+        def not_ready_reason() -> str:
             nonlocal record
             record = self._record(etcd)
             if record is not None or not self._is_first or self._stored_epoch():
                 return ""
-            epochs = {name: ask_host(one).get("epoch") for name, one in self.members.items() if name != self.name}
+            epochs = {name: request_status(one).get("epoch") for name, one in self.members.items() if name != self.name}
             if older := [name for name, epoch in epochs.items() if epoch]:
                 return (
                     f"etcd has no record of a replicated store, but the stores of {', '.join(older)} belong to one. "
@@ -320,7 +322,7 @@ class Host:
             unknown = [name for name, epoch in epochs.items() if epoch is None]
             return f"{', '.join(unknown)} must first confirm that they have no replica yet" if unknown else ""
 
-        self._wait(obstacle, lambda: peer_problems(self.members, self.name))
+        self._wait(not_ready_reason, lambda: peer_problems(self.members, self.name))
         return record
 
     # The store
@@ -382,7 +384,7 @@ class Host:
                 f"{self.path} has durability={durability!r}, and a replicated store needs 'commit': "
                 "store.alter(durability='commit') changes it"
             )
-        if self._is_reached and not self._is_insecure and not store.admin.users():
+        if self._is_reachable and not self._is_insecure and not store.admin.users():
             raise ConfigError(
                 f"other machines can reach this host, but {self.path} has no user who could log in. Add one before "
                 f"the first start, with `kafkalite user add {self.path} NAME`, or allow unrestricted access with "
@@ -400,7 +402,7 @@ class Host:
         deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
         turn, outcome = threading.Lock(), Future[None]()
 
-        def on_hello(connection: Connection, hello: Message) -> None:
+        def on_hello(connection: ReplicationConnection, hello: Message) -> None:
             if not turn.acquire(blocking=False):
                 connection.send(Message(BUSY))
                 return
@@ -417,7 +419,7 @@ class Host:
                 turn.release()
 
         log().warning("%s is waiting for a copy of the leader's store", self.path)
-        with self._answering(WAITS_FOR_COPY, on_hello):
+        with self._serving_status(WAITS_FOR_COPY, on_hello):
             while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set() and not deadline.passed():
                 if report.passed() and not turn.locked():
                     report = Deadline(None)
@@ -428,21 +430,21 @@ class Host:
         if outcome.done():
             outcome.result()
 
-    def _is_copied(self, connection: Connection, hello: Message, etcd: Etcd) -> bool:
+    def _is_copied(self, connection: ReplicationConnection, hello: Message, etcd: Etcd) -> bool:
         """Serve one leader; return whether this host should open its store again."""
         published = self._published
         record = self._record(etcd)
-        if record is None or (record.epoch, record.store) != (hello.epoch, hello.facts["store"]):
+        if record is None or (record.epoch, record.store) != (hello.epoch, hello.json["store"]):
             return False  # etcd knows no such leader
         if problem := refuse_if_incompatible(connection, self.name, hello):
             if problem != self._problem:
                 log().error("%s", problem)
             self._problem = problem
             return False
-        if hello.facts.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
+        if hello.json.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
             return published is not None
         boundaries, era = ([], 0) if published is None else ([published.end], published.era)
-        tail = facts(
+        tail = json_body(
             copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage, versions=own_versions()
         )
         self._got_damage = False
@@ -452,7 +454,7 @@ class Host:
         try:
             kind = b"" if self._ending.is_set() else connection.receive().kind
             if kind == AHEAD:
-                raise self._ahead()
+                raise self._ahead_error()
             if kind == COPY:
                 self._role, keeps_old = "receives a copy", published is None and self._has_segments()
                 copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
@@ -460,7 +462,7 @@ class Host:
             self._leader = None
         return kind == COPY
 
-    def _ahead(self) -> ConfigError:
+    def _ahead_error(self) -> ConfigError:
         return ConfigError(
             f"{self.path} has acknowledged records that the leader lacks, so it is not replaced, and host {self.name} "
             "stops. The leader may have been restored from a backup, or chosen with `recover --force`. Save the "
@@ -472,8 +474,8 @@ class Host:
         host, port = self.members[self.name].replication
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         listening = self._open_port(host, port, lambda: socket.create_server((host, port), family=family))
-        self._is_reached = not ip_address(listening.getsockname()[0]).is_loopback
-        if not self._is_reached or self._secret is not None or self._is_insecure:
+        self._is_reachable = not ip_address(listening.getsockname()[0]).is_loopback
+        if not self._is_reachable or self._secret is not None or self._is_insecure:
             return listening
         listening.close()
         raise ConfigError(
@@ -490,13 +492,13 @@ class Host:
                 listener = listen()
             except OSError as error:
                 if error.errno != errno.EADDRINUSE or deadline.passed():
-                    raise self._misplaced(host, port, error) from None
+                    raise self._listen_error(host, port, error) from None
                 sleep(POLL_SECONDS / 10)
             else:
                 self._used_ports.add(port)
                 return listener
 
-    def _misplaced(self, host: str, port: int, error: OSError) -> ConfigError:
+    def _listen_error(self, host: str, port: int, error: OSError) -> ConfigError:
         if error.errno == errno.EADDRINUSE:
             hint = (
                 f"another process is using that port. If host {self.name} is already running, stop it first; if this "
@@ -515,12 +517,12 @@ class Host:
         """Run the node and the server, until this host stops or needs another copy; return whether it needs one."""
         with self._listening() as listening:
             own = self._own_etcd
-            self._node = node = Node(
+            self._node = node = ReplicationNode(
                 engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem,
                 self._probe.counters,
             )  # fmt: skip
             try:
-                with self._alongside(store) if self._alongside else contextlib.nullcontext() as uploader:
+                with self._make_uploader(store) if self._make_uploader else contextlib.nullcontext() as uploader:
                     node.backup_problem = lambda: uploader.refusal if uploader else ""
                     while True:
                         node.changed.clear()  # before the check, so that no signal is missed
@@ -535,23 +537,23 @@ class Host:
         if node.error is not None:
             raise node.error
         if node.is_ahead:
-            raise self._ahead()
+            raise self._ahead_error()
         if node.scrubber.damage:
             self._problem = f"its store is damaged: {node.scrubber.damage}"
         return node.needs_copy
 
-    def _serve(self, store: Store, node: Node) -> None:
+    def _serve(self, store: Store, node: ReplicationNode) -> None:
         """Serve Kafka clients until this host's role changes."""
         me = self.members[self.name]
         leader = node.leader
         is_leading = leader is not None and leader.is_open and not leader.ended
 
         def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
-            node.answer = answer if is_leading else None
+            node.forwarded_handler = answer if is_leading else None
 
         cluster = Replication(
-            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.suspect, lambda: _online(node),
-            bool if leader is None else leader.prove,
+            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.verify_now, lambda: _online(node),
+            bool if leader is None else leader.verify_leadership,
         )  # fmt: skip
         tls = None if self._secret is None else self._secret.for_clients
         start = partial(
@@ -560,10 +562,10 @@ class Host:
         )  # fmt: skip
         with self._open_port(me.host, me.port, start):
             node.changed.wait()
-            node.answer = None
+            node.forwarded_handler = None
 
 
-def _brokers(node: Node) -> Brokers:
+def _brokers(node: ReplicationNode) -> Brokers:
     """Return the brokers to advertise to Kafka clients. A host names itself as leader only while it accepts appends."""
     ids = _node_ids(node)
     record, is_isolated = node.record, node.is_isolated
@@ -576,14 +578,14 @@ def _brokers(node: Node) -> Brokers:
     return Brokers(addresses, -1 if is_absent else ids[leader], in_sync, record.epoch)
 
 
-def _online(node: Node) -> dict[int, bool]:
+def _online(node: ReplicationNode) -> dict[int, bool]:
     ids, leader = _node_ids(node), node.leader
     return {} if leader is None else {ids[name]: is_in_sync for name, is_in_sync in leader.online_hosts().items()}
 
 
-def _node_ids(node: Node) -> dict[str, int]:
+def _node_ids(node: ReplicationNode) -> dict[str, int]:
     return {name: number for number, name in enumerate(sorted(node.members), 1)}
 
 
-def _is_new(member: Member) -> bool:
-    return ask_host(member).get("role") == NEW_HOST
+def _is_new(member: ClusterMember) -> bool:
+    return request_status(member).get("role") == NEW_HOST

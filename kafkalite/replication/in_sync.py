@@ -1,6 +1,6 @@
 """The rules of the in-sync replicas: who may lead, what is published, and when a leader may answer a read.
 
-They use no clock, thread or connection. `Leader` and `Node` call them, and so does the simulation in
+They use no clock, thread or connection. `Leader` and `ReplicationNode` call them, and so does the simulation in
 `tests/default/replication/model.py`. The in-sync replicas change in this order:
 
 - A replica that has caught up is first waited for, then added in etcd, and only once it has everything that the leader
@@ -18,7 +18,7 @@ from kafkalite.replication.record import MIN_IN_SYNC
 from kafkalite.storage.recovery import JournalEnd
 
 
-class Progress(NamedTuple):
+class FollowerProgress(NamedTuple):
     """A follower's last answer: where its journal ends, and the leader's `round` when it sent the message."""
 
     copy: str
@@ -35,10 +35,10 @@ class InSync:
         """As in etcd's record."""
         self.waits_for = set(in_sync)
         self.end = end
-        self.found = end
+        self.initial_end = end
         """The journal end that must be published before this leader accepts appends."""
         self.published = published
-        self.followers: dict[Hashable, Progress] = {}
+        self.followers: dict[Hashable, FollowerProgress] = {}
         """By address: a host that returns as another replica replaces the old one."""
         self.round = 0
         """Raised by each read that needs a proof of leadership."""
@@ -60,10 +60,10 @@ class InSync:
             self.published = end
         return is_confirmed
 
-    def is_proved(self, since_round: int) -> bool:
+    def is_leadership_verified(self, since_round: int) -> bool:
         """Return whether this leader has everything that any leader had published when a round began."""
         is_leader = self.round_in_etcd >= since_round or self._is_confirmed(0, since_round)
-        return is_leader and self.published.position >= self.found.position
+        return is_leader and self.published.position >= self.initial_end.position
 
     def has_lost_data(self, copy: str, position: int) -> bool:
         """Return whether a replica whose journal ends here lacks what it has acknowledged, and needs a new id."""
@@ -75,7 +75,7 @@ class InSync:
         for copy, position, _ in self.followers.values():
             if copy in caught_up and copy not in wanted:
                 self.waits_for.add(copy)
-                if position >= max(self.published.position, self.found.position):
+                if position >= max(self.published.position, self.initial_end.position):
                     wanted.append(copy)
         for copy in [copy for copy in wanted if copy in late]:
             if len(wanted) > MIN_IN_SYNC:

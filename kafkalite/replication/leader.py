@@ -39,14 +39,14 @@ from kafkalite.replication.connection import (
     PING,
     REFUSED,
     START,
-    Connection,
     Message,
+    ReplicationConnection,
     connect_to_trusted,
-    facts,
+    json_body,
 )
-from kafkalite.replication.etcd import Etcd, Found, Unanswered
-from kafkalite.replication.in_sync import InSync, Progress
-from kafkalite.replication.member import Member
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
+from kafkalite.replication.in_sync import FollowerProgress, InSync
+from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber, verify
 from kafkalite.replication.versions import own_versions, refusal
@@ -58,7 +58,7 @@ from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
 
-LATE: Final = 2.0
+REPLICA_TIMEOUT: Final = 2.0
 """Seconds after which an in-sync replica is removed if it has not acknowledged the available data."""
 ISOLATION_SECONDS: Final = 4.0
 """A host that has reached neither etcd nor the other end of replication for this long is isolated."""
@@ -68,11 +68,11 @@ MAX_COPY_PAUSE: Final = 30.0
 """After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits for the followers."""
-IDLE: Final = 0.25
+HEARTBEAT_SECONDS: Final = 0.25
 """Seconds between two messages when there is nothing to send."""
-ANNOUNCE: Final = 0.002
+ANNOUNCE_SECONDS: Final = 0.002
 """Seconds to delay announcing a published commit, so that it can travel with the next commit."""
-PAUSE: Final = 0.05
+RECONNECT_SECONDS: Final = 0.05
 FLOOR_SECONDS: Final = 1.0
 PIECE_BYTES: Final = 1 << 20
 
@@ -81,9 +81,8 @@ class Leader:
     """The `Leadership` of the engine, for one epoch. `end` is where the journal ends, with this epoch's segment."""
 
     def __init__(
-        self, engine: Engine, me: str, others: Mapping[str, Member], found: Found, end: JournalEnd,
-        published: JournalEnd,
-        poll: Callable[[], object], scrubber: Scrubber, watchdog: Watchdog,
+        self, engine: Engine, me: str, others: Mapping[str, ClusterMember], found: VersionedValue, end: JournalEnd,
+        published: JournalEnd, poll: Callable[[], object], scrubber: Scrubber, watchdog: Watchdog,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.me = me
@@ -100,10 +99,10 @@ class Leader:
         self._watchdog = watchdog
         self.token = disk.random_bytes(16).hex()
         """Only followers learn it. They present it when they forward a request on behalf of a client."""
-        self._begun = self.reached = clock.monotonic()
+        self._started_at = self.follower_contact_at = clock.monotonic()
         """When a follower last answered."""
         self._floor = (0.0, 0)
-        self.room = 0
+        self.reserve_bytes = 0
         """During `reserve`, the size that the followers are asked for."""
         self.poll = poll
         """Wakes the node's polling thread."""
@@ -111,12 +110,14 @@ class Leader:
         self.peers: list[_Peer] = []
         self._connect_to(others)
 
-    def _connect_to(self, others: Mapping[str, Member]) -> None:
+    def _connect_to(self, others: Mapping[str, ClusterMember]) -> None:
         """Replicate to these hosts at the record's addresses, and no longer to hosts that were replaced."""
         before = {peer.member: peer for peer in self.peers}
-        self.peers = [before.get(one) or _Peer(self, one) for one in self.record.located(others).values()]
+        self.peers = [
+            before.get(one) or _Peer(self, one) for one in self.record.with_current_addresses(others).values()
+        ]
         for peer in set(before.values()) - set(self.peers):
-            peer.hang_up()
+            peer.disconnect()
         for peer in self.peers:
             if peer.thread.ident is None:
                 peer.thread.start()
@@ -127,7 +128,7 @@ class Leader:
         """See `Leadership`."""
         if self.ended:
             raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
-        late = [name for name in self.record.in_sync if self._is_late(name)]
+        late = [name for name in self.record.in_sync if self._is_lagging(name)]
         if not self.is_open or len(self.record.in_sync) - len(late) < MIN_IN_SYNC:
             raise NotEnoughReplicasError(
                 f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
@@ -139,14 +140,16 @@ class Leader:
         with self.changed:
             followers = [peer for peer in self.peers if peer.copy in self.record.in_sync and peer.is_live]
             for size in sizes:
-                self.room, self.rules.round = size, (began := self.rules.round + 1)
+                self.reserve_bytes, self.rules.round = size, (began := self.rules.round + 1)
                 self.changed.notify_all()
 
                 def answers(began: int = began) -> list[bool]:
                     return [peer.state != FULL for peer in followers if peer.round >= began]
 
-                self.changed.wait_for(lambda: self.ended or any(answers()) or len(answers()) == len(followers), LATE)
-                self.room = 0
+                self.changed.wait_for(
+                    lambda: self.ended or any(answers()) or len(answers()) == len(followers), REPLICA_TIMEOUT
+                )
+                self.reserve_bytes = 0
                 if any(answers()) or not answers():  # `confirm` deals with followers that are silent
                     return size
         raise StoreFullError("the disks of the followers are full: free space or delete records, then try again")
@@ -168,7 +171,7 @@ class Leader:
                             f"the commit was appended, but {', '.join(rules.missing(end)) or 'etcd'} did not confirm "
                             f"it{': ' + self.ended if self.ended else ''}; the next leader decides its outcome"
                         )
-                    self.changed.wait(min(IDLE, deadline.left()))
+                    self.changed.wait(min(HEARTBEAT_SECONDS, deadline.left()))
                     self._watchdog.record_progress()  # a slow follower is no fault of this disk
                 self.changed.notify_all()
         except BaseException as error:
@@ -184,7 +187,7 @@ class Leader:
             f"the commit was appended, and will be visible soon; this host could not write it into its index: {error}"
         )
 
-    def prove(self) -> None:
+    def verify_leadership(self) -> None:
         """Return once it is known that no other host led when this call began. Raises `NotLeaderError`.
 
         That takes one round trip to the followers. If one of them is slow, `manage` asks etcd instead.
@@ -192,15 +195,15 @@ class Leader:
         with self.changed:
             self.rules.round = wanted = self.rules.round + 1
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.ended or self.rules.is_proved(wanted), ISOLATION_SECONDS)
-            if self.ended or not self.rules.is_proved(wanted):
+            self.changed.wait_for(lambda: self.ended or self.rules.is_leadership_verified(wanted), ISOLATION_SECONDS)
+            if self.ended or not self.rules.is_leadership_verified(wanted):
                 why = self.ended or "neither its followers nor etcd answer"
                 raise NotLeaderError(f"this host may no longer be the leader: {why}")
 
-    def _is_late(self, name: str) -> bool:
+    def _is_lagging(self, name: str) -> bool:
         """Return whether a replica has taken too long to acknowledge the available data."""
-        seen = max((peer.seen for peer in self.peers if peer.copy == name), default=self._begun)
-        return name != self.me and clock.monotonic() - seen > LATE
+        seen = max((peer.caught_up_at for peer in self.peers if peer.copy == name), default=self._started_at)
+        return name != self.me and clock.monotonic() - seen > REPLICA_TIMEOUT
 
     def stop(self, why: str) -> None:
         """Step down. Idempotent."""
@@ -210,7 +213,7 @@ class Leader:
                 log().warning("%s steps down in epoch %d: %s", self.me, self.record.epoch, why)
             self.changed.notify_all()
         for peer in self.peers:
-            peer.hang_up()
+            peer.disconnect()
         self.poll()
 
     # In-sync replicas
@@ -220,7 +223,7 @@ class Leader:
         dead.
         """
         live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
-        return [name for name in self.record.in_sync if name in live and not self._is_late(name)]
+        return [name for name in self.record.in_sync if name in live and not self._is_lagging(name)]
 
     def online_hosts(self) -> dict[str, bool]:
         """Return this host and those that respond to it, each with whether it is in sync and intact."""
@@ -235,32 +238,32 @@ class Leader:
         in_sync = self.in_sync_now()
         if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
             return f"its journal is damaged: {self.scrubber.damage}"
-        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and not self._is_late(peer.copy)}
+        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and not self._is_lagging(peer.copy)}
         return self._watchdog.problem if len(able) >= MIN_IN_SYNC and able.intersection(in_sync) else ""
 
     def open_if_confirmed(self) -> bool:
         """Return True once: when all in-sync replicas have this leader's initial journal."""
         with self.changed:
-            return not self.is_open and not self.ended and self.rules.publish(self.rules.found)
+            return not self.is_open and not self.ended and self.rules.publish(self.rules.initial_end)
 
     def manage(self, etcd: Etcd) -> None:
-        """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `Unanswered`."""
+        """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `EtcdUnavailableError`."""
         with self.changed:
             caught_up = [peer.copy for peer in self.peers if peer.is_live and self._has_caught_up(peer)]
-            wanted = self.rules.propose(caught_up, set(filter(self._is_late, self.rules.waits_for)))
+            wanted = self.rules.propose(caught_up, set(filter(self._is_lagging, self.rules.waits_for)))
         if wanted is None:
             self.is_blocked = False
-            self._compare(etcd)
+            self._check_etcd(etcd)
             return
         try:
             is_written, found = etcd.replace(RECORD, self._written, self.record._replace(in_sync=wanted).to_write())
-        except Unanswered:  # it may still take effect: keep waiting for both sets
-            self.is_blocked = any(map(self._is_late, self.record.in_sync))
+        except EtcdUnavailableError:  # it may still take effect: keep waiting for both sets
+            self.is_blocked = any(map(self._is_lagging, self.record.in_sync))
             raise
         self.is_blocked = False
         self._adopt(found, is_written=is_written)
 
-    def _adopt(self, found: Found, *, is_written: bool) -> None:
+    def _adopt(self, found: VersionedValue, *, is_written: bool) -> None:
         """Continue with the record that etcd has. `is_written` says that it is the one that was just requested."""
         record = LeadershipRecord(**found.value) if found.value else None
         if record is None or record.term != self.record.term:
@@ -277,18 +280,19 @@ class Leader:
         log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
     def _has_caught_up(self, peer: "_Peer") -> bool:
-        return not self._is_late(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
+        return not self._is_lagging(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
 
-    def _compare(self, etcd: Etcd) -> None:
+    def _check_etcd(self, etcd: Etcd) -> None:
         """Periodically check for a newer leader or a replaced host, and record the published position in etcd.
 
-        A replica that was rolled back to an earlier state must not become the leader. A waiting `prove` hurries this.
+        A replica that was rolled back to an earlier state must not become the leader. A waiting `verify_leadership`
+        hurries this.
         """
         with self.changed:
             now, published, began = clock.monotonic(), self.rules.published, self.rules.round
-            is_awaited = began and not self.rules.is_proved(began)
-        noted_at, position = self._floor
-        is_due = now - noted_at > FLOOR_SECONDS
+            is_awaited = began and not self.rules.is_leadership_verified(began)
+        recorded_at, position = self._floor
+        is_due = now - recorded_at > FLOOR_SECONDS
         if is_awaited or is_due:
             (found,) = etcd.get(RECORD)
             if found.value and found.value["term"] == self.record.term:
@@ -302,7 +306,7 @@ class Leader:
             elif is_due and self.is_open and position != published.position:
                 etcd.put(FLOOR, list(published))
                 position = published.position
-            self._floor = now if is_due else noted_at, position
+            self._floor = now if is_due else recorded_at, position
 
 
 class _Retention:
@@ -342,14 +346,14 @@ class _Retention:
 class _Peer:
     """The connection to one follower."""
 
-    def __init__(self, leader: Leader, member: Member) -> None:
+    def __init__(self, leader: Leader, member: ClusterMember) -> None:
         self._leader = leader
         self.member = member
-        self.connection: Connection | None = None
+        self.connection: ReplicationConnection | None = None
         self.copy = ""
         """Its replica id, once known: `host:copy`."""
         self.acknowledged = 0
-        self.seen = clock.monotonic()
+        self.caught_up_at = clock.monotonic()
         """When it was last caught up."""
         self.is_live = False
         self.is_online = False
@@ -363,16 +367,16 @@ class _Peer:
         self._copy_pause = 1.0
         self._reported = ""
         """The last logged reason why this host cannot follow."""
-        self._told = self.round = 0
+        self._announced = self.round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
 
     @property
     def _is_wanted(self) -> bool:
         return not self._leader.ended and self in self._leader.peers
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         if self.connection is not None:
-            self.connection.hang_up()
+            self.connection.disconnect()
 
     def _report(self, problem: str) -> None:
         if problem != self._reported:
@@ -384,59 +388,61 @@ class _Peer:
             while self._is_wanted:
                 self._connect()
                 self._retention.update(None if self._is_copying else 0)
-                clock.sleep(PAUSE)
+                clock.sleep(RECONNECT_SECONDS)
         finally:
             self._retention.release()
 
     def _connect(self) -> None:
         try:
-            self.connection = connect_to_trusted(self.member.replication, LATE, self.member.secret)
+            self.connection = connect_to_trusted(self.member.replication, REPLICA_TIMEOUT, self.member.secret)
             self._replicate(self.connection)
         except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:
             self.is_online = False
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
-                self._leader.scrubber.suspect()
+                self._leader.scrubber.verify_now()
             if self.is_live:
                 log().info("the connection to %s ended: %s", self.member.name, str(error))
             elif isinstance(error, ssl.SSLCertVerificationError):
                 self._report(f"{self.member.name} has a different secret: copy this host's --secret to it")
-            elif isinstance(error, ConnectionRefusedError):  # its process has stopped: commits need not wait `LATE`
-                self.seen = -math.inf
+            elif isinstance(
+                error, ConnectionRefusedError
+            ):  # its process has stopped: commits need not wait `REPLICA_TIMEOUT`
+                self.caught_up_at = -math.inf
         finally:
             self.is_live = False
             if self.connection is not None:
                 self.connection.close()
 
-    def _replicate(self, connection: Connection) -> None:
+    def _replicate(self, connection: ReplicationConnection) -> None:
         leader = self._leader
         epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
-        greeting = facts(
+        greeting = json_body(
             leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged,
             versions=own_versions(),
         )  # fmt: skip
         connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
         self.is_online = True
-        if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.facts)):
+        if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.json)):
             self._report(problem)
         elif answer.kind == REFUSED:
             if answer.epoch > epoch:
                 leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
         elif answer.kind == BUSY:
             self._retention.extend()
-        elif self._start(connection, answer.facts):
+        elif self._start(connection, answer.json):
             while self._is_wanted and is_damaged == bool(leader.scrubber.damage):
                 self._send_next(connection)
 
-    def _start(self, connection: Connection, tail: Mapping[str, Any]) -> bool:
+    def _start(self, connection: ReplicationConnection, tail: Mapping[str, Any]) -> bool:
         """Reply to TAIL; return whether the replica can follow from here on."""
         leader = self._leader
         epoch, copy, boundaries = leader.record.epoch, tail["copy"], [JournalEnd(*one) for one in tail["boundaries"]]
         if tail.get("got_damage"):
-            leader.scrubber.suspect()
+            leader.scrubber.verify_now()
         with leader.changed:
             end, published = leader.rules.end, leader.rules.published
-        common = next((one for one in boundaries[::-1] if self._has(one, end)), None)
+        common = next((one for one in boundaries[::-1] if self._has_position(one, end)), None)
         if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
             connection.send(Message(AHEAD, epoch))
             return False
@@ -450,15 +456,15 @@ class _Peer:
             with contextlib.suppress(StoreBusyError):
                 self._retention.begin(0)
         connection.send(Message(START, epoch, published.position, common.position))
-        self._take(connection.receive(), common.position)
+        self._check_ack(connection.receive(), common.position)
         with leader.changed:
-            self.copy, self._told = copy, 0
+            self.copy, self._announced = copy, 0
             self._record_answer(common.position, 0)
             self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
         self._is_copying, self._copy_pause = False, 1.0
         return True
 
-    def _replace(self, connection: Connection, *, is_ready: bool) -> None:
+    def _replace(self, connection: ReplicationConnection, *, is_ready: bool) -> None:
         """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to send."""
         leader = self._leader
         if leader.scrubber.damage:
@@ -468,7 +474,7 @@ class _Peer:
         elif self._is_copying:  # the last copy failed, as on a full disk
             self._is_copying = False
             self._retention.release()
-            connection.hang_up()
+            connection.disconnect()
             with leader.changed:
                 leader.changed.wait_for(lambda: leader.ended, self._copy_pause)
             self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
@@ -480,7 +486,7 @@ class _Peer:
             copying.send(leader.engine, connection.socket)
             self._retention.extend()
 
-    def _has(self, boundary: JournalEnd, end: JournalEnd) -> bool:
+    def _has_position(self, boundary: JournalEnd, end: JournalEnd) -> bool:
         try:
             return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
         except CorruptRecordError:  # the segment was removed
@@ -517,15 +523,20 @@ class _Peer:
         sum(verify(engine, number))
         return True
 
-    def _send_next(self, connection: Connection) -> None:
-        """Send the next commits, a new published position, or a heartbeat. Each answer also serves `prove`."""
+    def _send_next(self, connection: ReplicationConnection) -> None:
+        """Send the next commits, a new published position, or a heartbeat. Each answer confirms the leadership."""
         leader, rules = self._leader, self._leader.rules
         with leader.changed:
-            pause = ANNOUNCE if self._told < rules.published.position else IDLE
+            pause = ANNOUNCE_SECONDS if self._announced < rules.published.position else HEARTBEAT_SECONDS
             leader.changed.wait_for(
                 lambda: leader.ended or self.acknowledged < rules.end.position or self.round < rules.round, pause
             )
-            end, published, began, room = rules.end.position, rules.published.position, rules.round, leader.room
+            end, published, began, room = (
+                rules.end.position,
+                rules.published.position,
+                rules.round,
+                leader.reserve_bytes,
+            )
         epoch, at = leader.record.epoch, self.acknowledged
         if at < end:
             start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)
@@ -535,13 +546,13 @@ class _Peer:
             return
         else:
             connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published, room))
-        self._told = published
-        self._take(connection.receive(), at)
+        self._announced = published
+        self._check_ack(connection.receive(), at)
         with leader.changed:
             self._record_answer(at, began)
-            leader.reached = clock.monotonic()
+            leader.follower_contact_at = clock.monotonic()
             if at >= end:
-                self.seen = leader.reached
+                self.caught_up_at = leader.follower_contact_at
             leader.changed.notify_all()
         self._retention.update(end - at)
         if not leader.is_open:
@@ -550,9 +561,9 @@ class _Peer:
     def _record_answer(self, position: int, began: int) -> None:
         self.acknowledged, self.round = position, began
         if self._is_wanted:
-            self._leader.rules.followers[self] = Progress(self.copy, position, began)
+            self._leader.rules.followers[self] = FollowerProgress(self.copy, position, began)
 
-    def _take(self, answer: Message, position: int) -> None:
+    def _check_ack(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
         self.state = answer.body

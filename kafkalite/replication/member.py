@@ -15,7 +15,7 @@ PORTS: Final = 4
 MAX_PORT: Final = 65536 - PORTS
 
 
-class Member(NamedTuple):
+class ClusterMember(NamedTuple):
     """A host of a replicated store."""
 
     name: str
@@ -34,12 +34,12 @@ class Member(NamedTuple):
         """The address for replication."""
         return self.host, self.port + 1
 
-    def resolved(self) -> "Member":
+    def resolved(self) -> "ClusterMember":
         """Return the same host with an IP address, on which it listens. Raises `OSError` for an unknown name."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         return self._replace(host=str(socket.getaddrinfo(self.host, None, family)[0][4][0]))
 
-    def at(self, address: Sequence[Any]) -> "Member":
+    def at(self, address: Sequence[Any]) -> "ClusterMember":
         """Return the same host at another address: a host and a port."""
         return self._replace(host=address[0], port=address[1])
 
@@ -57,9 +57,9 @@ class Member(NamedTuple):
         return f"http{'s' if self.secret else ''}://{host_and_port(self.host, self.port + number)}"
 
 
-def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:
+def parse_peers(text: str, secret: Secret | None = None) -> dict[str, ClusterMember]:
     """Parse `a=host:port,b=host:port` into members by name; raise `ConfigError` if it is invalid."""
-    members: dict[str, Member] = {}
+    members: dict[str, ClusterMember] = {}
     for part in text.split(","):
         name, _, address = part.strip().partition("=")
         try:
@@ -74,7 +74,7 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:
             )
         if name in members:
             raise ConfigError(f"--peers={text!r} names {name!r} twice: use a unique name for each host")
-        members[name] = Member(name, host, port, secret)
+        members[name] = ClusterMember(name, host, port, secret)
     taken = [(one.host, port) for one in members.values() for port in range(one.port, one.port + PORTS)]
     if len(set(taken)) < len(taken):
         raise ConfigError(
@@ -84,6 +84,6 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, Member]:
     return members
 
 
-def addresses(members: Mapping[str, Member]) -> dict[str, tuple[str, int]]:
+def addresses(members: Mapping[str, ClusterMember]) -> dict[str, tuple[str, int]]:
     """Return the host and port of each member, for a message."""
     return {name: (one.host, one.port) for name, one in members.items()}

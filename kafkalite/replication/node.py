@@ -1,7 +1,7 @@
 """Node: this host's role in replication, as a follower or as the leader.
 
 One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout decides when it tries,
-and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders. `_turn` is held
+and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders. `_role_lock` is held
 for each follower step and each role change.
 
 etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
@@ -64,16 +64,16 @@ from kafkalite.replication.connection import (
     START,
     STATUS,
     TAIL,
-    Connection,
     Message,
+    ReplicationConnection,
     connect,
     connect_to_trusted,
-    facts,
+    json_body,
 )
-from kafkalite.replication.etcd import Etcd, Found, Unanswered
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
 from kafkalite.replication.in_sync import after_takeover
-from kafkalite.replication.leader import ISOLATION_SECONDS, LATE, Leader, new_term
-from kafkalite.replication.member import Member, addresses
+from kafkalite.replication.leader import ISOLATION_SECONDS, REPLICA_TIMEOUT, Leader, new_term
+from kafkalite.replication.member import ClusterMember, addresses
 from kafkalite.replication.port import Port
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
@@ -87,30 +87,30 @@ from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.system import clock, health
 
-SILENCE: Final = 3.0
+LEADER_TIMEOUT: Final = 3.0
 """Seconds without a message from the leader after which an in-sync replica takes over.
 
 A live leader removes an unreachable replica from `in_sync` sooner than that.
 """
-REST: Final = 3 * SILENCE
+TAKEOVER_BACKOFF: Final = 3 * LEADER_TIMEOUT
 """Seconds that a replica backs off after a failed takeover, for example on a full disk."""
 TAKEOVER_TIMEOUT: Final = 3.0
 POLL_SECONDS: Final = 0.2
 MANAGE_SECONDS: Final = 0.05
-TRIES: Final = 10
+PROBE_ATTEMPTS: Final = 10
 """Connection attempts to a lost leader: its process may still be closing its port."""
-REFUSALS: Final = 3
+MAX_REFUSED_CONNECTIONS: Final = 3
 """Refused connections in a row after which the leader's process counts as dead. One refusal may have other causes."""
 VERIFY_SECONDS: Final = 5.0
 """How long a node waits for the scrubber's first pass before it participates. A large store is verified afterward."""
 MAX_FORWARDED_BYTES: Final = 1 << 20
 
 
-class Node:
+class ReplicationNode:
     """The replication role of an open replica."""
 
     def __init__(
-        self, engine: Engine, name: str, members: Mapping[str, Member], etcd: Etcd, listening: socket.socket,
+        self, engine: Engine, name: str, members: Mapping[str, ClusterMember], etcd: Etcd, listening: socket.socket,
         etcd_problem: Callable[[], str] = str, counters: Counters | None = None,
     ) -> None:  # fmt: skip
         self.engine = engine
@@ -126,7 +126,7 @@ class Node:
         """Whether it stopped because this store has published commits that the leader lacks."""
         self.error: ConfigError | None = None
         """Why it stopped, if its host was replaced."""
-        self.answer: Callable[[ForwardedRequest], Future[bytes]] | None = None
+        self.forwarded_handler: Callable[[ForwardedRequest], Future[bytes]] | None = None
         """While this host leads: handles a request that a follower forwarded."""
         self.ended = threading.Event()
         self.changed = threading.Event()
@@ -137,20 +137,20 @@ class Node:
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
         """Why etcd's last request failed; empty if it succeeded."""
-        self._reached = clock.monotonic()
+        self._contact_at = clock.monotonic()
         """When etcd or a leader was last heard from."""
         self._token = ""
         """See `Leader.token`."""
         self._got_damage = False
         """Whether the last bytes from a leader failed verification."""
-        self._turn = threading.RLock()
-        self._session: Connection | None = None
+        self._role_lock = threading.RLock()
+        self._session: ReplicationConnection | None = None
         self._poll_now = threading.Event()
-        self._heard = (0, clock.monotonic())
+        self._last_heartbeat = (0, clock.monotonic())
         """The epoch whose leader was heard from, and when."""
-        self._suspected = 0
+        self._dead_leader_epoch = 0
         """The epoch whose leader's process is known to be dead."""
-        self._rests_until = 0.0
+        self._backoff_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
         self._refusal = ""
@@ -160,12 +160,12 @@ class Node:
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
         self.watchdog = Watchdog(engine)
-        self._port = Port(listening, members[name].secret, 2 * LATE, self._serve)
+        self._port = Port(listening, members[name].secret, 2 * REPLICA_TIMEOUT, self._serve)
         self._thread = threading.Thread(target=self._watch, name=f"kafkalite-node-{name}", daemon=True)
         self._thread.start()
 
     @property
-    def others(self) -> dict[str, Member]:
+    def others(self) -> dict[str, ClusterMember]:
         """The other hosts."""
         return {name: member for name, member in self.members.items() if name != self.name}
 
@@ -182,7 +182,7 @@ class Node:
     def _record_progress(self) -> None:
         self.watchdog.record_progress()
 
-    def _promise(self, epoch: int) -> None:
+    def _raise_epoch(self, epoch: int) -> None:
         if epoch > self.epoch:
             self.engine.set_replica(self.engine.replica.id, epoch)
 
@@ -191,7 +191,7 @@ class Node:
         self.ended.set()
         self._poll_now.set()
         self._port.close()
-        with self._turn:
+        with self._role_lock:
             with contextlib.suppress(KafkaliteError, OSError):  # such as a damaged journal, which is replaced next
                 self._step_down("the host is stopping")
             self._leave_session()
@@ -201,9 +201,9 @@ class Node:
 
     def _leave_session(self) -> None:
         """Acknowledge nothing more on the current connection. Its leader may connect again."""
-        with self._turn:
+        with self._role_lock:
             if self._session is not None:
-                self._session.hang_up()
+                self._session.disconnect()
                 self._session = None
 
     def _end(self, why: str, *, needs_copy: bool) -> None:
@@ -214,18 +214,18 @@ class Node:
 
     # Following
 
-    def _serve(self, connection: Connection, hello: Message) -> None:
+    def _serve(self, connection: ReplicationConnection, hello: Message) -> None:
         """Serve one leader, until another one connects."""
         leader, epoch = "", 0
         try:
             if hello.kind == STATUS:
-                connection.send(Message(STATUS, body=facts(**self.status())))
+                connection.send(Message(STATUS, body=json_body(**self.status())))
                 return
             if hello.kind == FORWARD:
                 self._answer_forwarded(connection, hello)
             if hello.kind != HELLO:
                 return
-            leader, epoch = host_of(hello.facts["leader"]), hello.epoch
+            leader, epoch = host_of(hello.json["leader"]), hello.epoch
             if self._accepts(connection, hello):
                 self._follow(connection, hello.epoch)
         except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a malformed message
@@ -237,24 +237,24 @@ class Node:
             log().warning("%s cannot follow %s: %s", self.copy, leader, str(error))
             clock.sleep(POLL_SECONDS)
 
-    def _accepts(self, connection: Connection, hello: Message) -> bool:
+    def _accepts(self, connection: ReplicationConnection, hello: Message) -> bool:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
-        with self._turn:
+        with self._role_lock:
             logged, self._refusal = self._refusal, refuse_if_incompatible(connection, self.name, hello)
             if self._refusal:
                 if self._refusal != logged:
                     log().error("%s", self._refusal)
                 return False
-            if hello.facts["store"] != store:
+            if hello.json["store"] != store:
                 log().error(
                     "%s is a replica of store %s, and %s leads store %s: start this host with an empty directory, or "
                     "with the right --peers",
-                    self.engine.place.path, store, hello.facts["leader"], hello.facts["store"],
+                    self.engine.place.path, store, hello.json["leader"], hello.json["store"],
                 )  # fmt: skip
                 return False
-            if not self._may_be(hello.epoch):
-                log().info("%s leads epoch %d, which etcd has not confirmed yet", hello.facts["leader"], hello.epoch)
+            if not self._is_plausible_epoch(hello.epoch):
+                log().info("%s leads epoch %d, which etcd has not confirmed yet", hello.json["leader"], hello.epoch)
                 self._poll_now.set()
                 return False
             is_old = hello.epoch < self.epoch or (self.leader is not None and hello.epoch == self.epoch)
@@ -262,15 +262,15 @@ class Node:
                 connection.send(Message(REFUSED, self.epoch))
                 return False
             if self.leader is not None:
-                self._step_down(f"{hello.facts['leader']} leads epoch {hello.epoch}")
-            self._promise(hello.epoch)
+                self._step_down(f"{hello.json['leader']} leads epoch {hello.epoch}")
+            self._raise_epoch(hello.epoch)
             self._leave_session()
             self._learn_leader(hello)
-            if self.scrubber.damage and not hello.facts.get("is_damaged", True):
+            if self.scrubber.damage and not hello.json.get("is_damaged", True):
                 self._end("this replica is damaged, and is being replaced", needs_copy=True)
                 return False
             self._session = connection
-            tail = facts(
+            tail = json_body(
                 copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
                 published_era=self.engine.positions().era, is_damaged=bool(self.scrubber.damage),
                 got_damage=self._got_damage, versions=own_versions(),
@@ -281,12 +281,12 @@ class Node:
 
     def _learn_leader(self, hello: Message) -> None:
         """Record the new leader, so that clients learn of it even if this host cannot reach etcd."""
-        record, leader = self.record, hello.facts["leader"]
-        self._token = hello.facts.get("token", "")
+        record, leader = self.record, hello.json["leader"]
+        self._token = hello.json.get("token", "")
         if record is not None and record.epoch < hello.epoch and host_of(leader) in self.others:
             self.record = record._replace(epoch=hello.epoch, leader=leader, in_sync=sorted({*record.in_sync, leader}))
 
-    def _may_be(self, epoch: int) -> bool:
+    def _is_plausible_epoch(self, epoch: int) -> bool:
         """Return whether this epoch is plausible.
 
         A replica follows the next epoch without consulting etcd, but not an arbitrary one: after the maximum epoch, no
@@ -295,13 +295,13 @@ class Node:
         record = self.record
         return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
 
-    def _follow(self, connection: Connection, epoch: int) -> None:
+    def _follow(self, connection: ReplicationConnection, epoch: int) -> None:
         while True:
             message = connection.receive()
-            self._reached = clock.monotonic()
+            self._contact_at = clock.monotonic()
             if message.kind != BLOCKED:
-                self._heard = epoch, self._reached
-            with self._turn:
+                self._last_heartbeat = epoch, self._contact_at
+            with self._role_lock:
                 if self._session is not connection or self.ended.is_set():
                     return
                 if message.kind == AHEAD:
@@ -322,7 +322,7 @@ class Node:
                 connection.send(Message(ACK, epoch, position=self._follower.end.position, body=state))
                 self._follower.publish(message.published)
                 if message.kind != BLOCKED:  # the time that this replica took is not the leader's silence
-                    self._heard = epoch, clock.monotonic()
+                    self._last_heartbeat = epoch, clock.monotonic()
 
     def _disk_state(self, message: Message) -> bytes:
         """Return the body of an ACK, after making room for the next segment if the leader asks for that."""
@@ -342,25 +342,25 @@ class Node:
         except CorruptRecordError as error:
             log().warning("%s rejected data that the leader sent: %s", self.copy, str(error))
             self._got_damage = True
-            self.scrubber.suspect()
+            self.scrubber.verify_now()
         return not self._got_damage
 
     def _probe_leader(self, leader: str, epoch: int) -> None:
         """Probe the leader after a lost connection. If its host keeps refusing connections, its process is dead."""
         refusals = 0
-        for _ in range(TRIES if leader in self.others else 0):
+        for _ in range(PROBE_ATTEMPTS if leader in self.others else 0):
             try:
-                connect(self.others[leader].replication, LATE).close()
+                connect(self.others[leader].replication, REPLICA_TIMEOUT).close()
             except ConnectionRefusedError:
                 refusals += 1
             except OSError:
                 return
             else:
                 refusals = 0
-            if refusals == REFUSALS:
-                self._suspected = epoch
+            if refusals == MAX_REFUSED_CONNECTIONS:
+                self._dead_leader_epoch = epoch
                 self._poll_now.set()
-            if refusals == REFUSALS or self.ended.wait(MANAGE_SECONDS):
+            if refusals == MAX_REFUSED_CONNECTIONS or self.ended.wait(MANAGE_SECONDS):
                 return
 
     # Leading
@@ -372,7 +372,7 @@ class Node:
                 if leader is None:
                     self._poll()
                 elif leader.ended:
-                    with self._turn:
+                    with self._role_lock:
                         self._step_down(leader.ended)
                 else:
                     if leader.open_if_confirmed():
@@ -383,9 +383,9 @@ class Node:
                     before = leader.record.in_sync
                     leader.manage(self._etcd)
                     self._counters.record_in_sync(before, leader.record.in_sync)
-                    self.record, self.members = leader.record, leader.record.located(self.members)
-                    self._etcd_answered()
-            except Unanswered as error:
+                    self.record, self.members = leader.record, leader.record.with_current_addresses(self.members)
+                    self._record_etcd_contact()
+            except EtcdUnavailableError as error:
                 log().info("%s: %s", self.copy, str(error))
                 self._etcd_error = str(error)
                 if leader is not None and self.is_isolated:
@@ -397,40 +397,40 @@ class Node:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
                 log().warning("%s will not try to lead for a while: %s", self.copy, str(error))
-                self._rests_until = clock.monotonic() + REST
+                self._backoff_until = clock.monotonic() + TAKEOVER_BACKOFF
                 if leader is not None and not leader.ended:
                     leader.stop(str(error))
                 self.ended.wait(POLL_SECONDS)
             self._poll_now.wait(POLL_SECONDS if self.leader is None else MANAGE_SECONDS)
             self._poll_now.clear()
 
-    def _etcd_answered(self) -> None:
-        self._reached, self._etcd_error = clock.monotonic(), ""
+    def _record_etcd_contact(self) -> None:
+        self._contact_at, self._etcd_error = clock.monotonic(), ""
 
     def _poll(self) -> None:
         """As a follower: learn who leads, and take over if that is this replica's turn."""
         found, floor = self._etcd.get(RECORD, FLOOR)
-        self._etcd_answered()
+        self._record_etcd_contact()
         if found.value is None:
-            self._found_cluster(found)
+            self._initialize_cluster(found)
             return
         record, self._is_lost = LeadershipRecord(**found.value), False
         if record != self.record:
             record.check_address(self.members[self.name])
-            self.record, self.members = record, record.located(self.members)
+            self.record, self.members = record, record.with_current_addresses(self.members)
             self._write_leader(host_of(record.leader))
-        if record.epoch != self._heard[0]:
-            self._heard = record.epoch, clock.monotonic()
-        with self._turn:  # not during a follower step
-            silence = clock.monotonic() - self._heard[1]
-        is_gone = silence > SILENCE or self._suspected == record.epoch or record.leader == self.copy
+        if record.epoch != self._last_heartbeat[0]:
+            self._last_heartbeat = record.epoch, clock.monotonic()
+        with self._role_lock:  # not during a follower step
+            silence = clock.monotonic() - self._last_heartbeat[1]
+        is_gone = silence > LEADER_TIMEOUT or self._dead_leader_epoch == record.epoch or record.leader == self.copy
         is_gone = is_gone or record.leader not in record.in_sync  # its host was replaced
         if self.scrubber.damage or self.watchdog.problem:  # it leads only if no healthy replica does
-            is_gone = silence > REST
-        if is_gone and clock.monotonic() >= self._rests_until:
+            is_gone = silence > TAKEOVER_BACKOFF
+        if is_gone and clock.monotonic() >= self._backoff_until:
             self._take_over(record, found, floor)
 
-    def _found_cluster(self, found: Found) -> None:
+    def _initialize_cluster(self, found: VersionedValue) -> None:
         """Initialize replication from the store of the first host in `--peers`. `Host` checked that no peer has one."""
         if self.epoch or self.record is not None:
             if self._is_lost:
@@ -443,15 +443,15 @@ class Node:
             )  # fmt: skip
         elif self.name == next(iter(self.members)):
             store, era = self.engine.journal.store_id.hex(), self._follower.era
-            self._take_over(LeadershipRecord(era, "", [self.copy], "", store), found, Found(None, 0))
+            self._take_over(LeadershipRecord(era, "", [self.copy], "", store), found, VersionedValue(None, 0))
 
-    def _take_over(self, record: LeadershipRecord, found: Found, floor: Found) -> None:
-        with self._turn:  # this replica acknowledges nothing from here on
+    def _take_over(self, record: LeadershipRecord, found: VersionedValue, floor: VersionedValue) -> None:
+        with self._role_lock:  # this replica acknowledges nothing from here on
             in_sync = after_takeover(self.copy, record.leader, record.in_sync)
             if in_sync is None or self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
             self._leave_session()
-            if floor.value and not self._has(*floor.value):
+            if floor.value and not self._has_position(*floor.value):
                 log().error(
                     "%s lacks %#x, which was published: it continues as a new replica", self.copy, floor.value[0]
                 )
@@ -463,7 +463,7 @@ class Node:
                 return
             self._elected_at = clock.monotonic()
             self._counters.record_in_sync(record.in_sync, in_sync)
-            self._promise(wanted.epoch)
+            self._raise_epoch(wanted.epoch)
             published = self._follower.published
             self._follower.begin(wanted.epoch)
             self.leader = Leader(
@@ -474,7 +474,7 @@ class Node:
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
         log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
 
-    def _replace(self, found: Found, wanted: LeadershipRecord) -> Found | None:
+    def _replace(self, found: VersionedValue, wanted: LeadershipRecord) -> VersionedValue | None:
         """Write the record; return None if another host won, or etcd did not respond in time.
 
         After a timeout the record may still be written. This replica is then the leader in name only, and takes over
@@ -482,12 +482,12 @@ class Node:
         """
         value, deadline = wanted.to_write(), clock.Deadline(TAKEOVER_TIMEOUT)
         while not deadline.passed():
-            with contextlib.suppress(Unanswered):
+            with contextlib.suppress(EtcdUnavailableError):
                 is_written, now = self._etcd.replace(RECORD, found, value)
                 return now if is_written else None
         return None
 
-    def _has(self, position: int, chain: int) -> bool:
+    def _has_position(self, position: int, chain: int) -> bool:
         """Return whether this replica has, or had, what was published up to a position."""
         if position <= self._follower.published.position:  # the cleaner may have removed it since
             return True
@@ -498,10 +498,10 @@ class Node:
 
     def _open(self, leader: Leader) -> None:
         """Publish this leader's initial journal, which all in-sync replicas now have, and start accepting appends."""
-        with self._turn:
+        with self._role_lock:
             if leader.ended:
                 return
-            self._follower.publish(leader.rules.found.position)
+            self._follower.publish(leader.rules.initial_end.position)
             self._counters.record_election(clock.monotonic() - self._elected_at)
             leader.is_open = True
         log().warning(
@@ -518,7 +518,7 @@ class Node:
                 write_leader(run, self.members[name].bootstrap)
 
     def _step_down(self, why: str) -> None:
-        """Follow again. Under `_turn`."""
+        """Follow again. Under `_role_lock`."""
         leader = self.leader
         if leader is None:
             return
@@ -530,36 +530,38 @@ class Node:
         # If this fails, it is tried again: the old follower lacks this epoch's commits.
         self._follower = FollowerJournal(self.engine, self._record_progress)
         self.leader = None
-        self._heard = leader.record.epoch, clock.monotonic()
+        self._last_heartbeat = leader.record.epoch, clock.monotonic()
 
     # Forwarding
 
     def forward(self, envelope: ForwardedRequest) -> bytes | None:
-        """Send a client's request to the leader; see `Cluster.forward`."""
-        record, is_heard = self.record, clock.monotonic() - self._heard[1] < LATE
+        """Send a client's request to the leader; see `Replication.forward`."""
+        record, is_heard = self.record, clock.monotonic() - self._last_heartbeat[1] < REPLICA_TIMEOUT
         leader = None if record is None else self.others.get(host_of(record.leader))
         if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
             return None
         try:
-            with contextlib.closing(connect_to_trusted(leader.replication, 2 * LATE, leader.secret)) as connection:
-                connection.send(Message(FORWARD, body=facts(token=self._token)))
-                connection.send(Message(DATA, body=facts(sender=envelope[:-1])))
+            with contextlib.closing(
+                connect_to_trusted(leader.replication, 2 * REPLICA_TIMEOUT, leader.secret)
+            ) as connection:
+                connection.send(Message(FORWARD, body=json_body(token=self._token)))
+                connection.send(Message(DATA, body=json_body(sender=envelope[:-1])))
                 connection.send(Message(DATA, body=envelope.body))
                 return connection.receive().body
         except OSError as error:
             log().info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
             return None
 
-    def _answer_forwarded(self, connection: Connection, greeting: Message) -> None:
-        leader, answer = self.leader, self.answer
-        if leader is None or answer is None or not hmac.compare_digest(greeting.facts["token"], leader.token):
+    def _answer_forwarded(self, connection: ReplicationConnection, greeting: Message) -> None:
+        leader, answer = self.leader, self.forwarded_handler
+        if leader is None or answer is None or not hmac.compare_digest(greeting.json["token"], leader.token):
             return
-        api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).facts["sender"]
+        api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).json["sender"]
         envelope = ForwardedRequest(
             api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body
         )
         with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
-            connection.send(Message(DATA, body=answer(envelope).result(2 * LATE)))
+            connection.send(Message(DATA, body=answer(envelope).result(2 * REPLICA_TIMEOUT)))
 
     # Status
 
@@ -567,7 +569,7 @@ class Node:
     def is_isolated(self) -> bool:
         """Whether this host has lost contact with etcd and with the other hosts, so that any of them may lead now."""
         leader = self.leader
-        reached = self._reached if leader is None else max(self._reached, leader.reached)
+        reached = self._contact_at if leader is None else max(self._contact_at, leader.follower_contact_at)
         return bool(self._etcd_error) and clock.monotonic() - reached > ISOLATION_SECONDS
 
     @property
@@ -579,16 +581,19 @@ class Node:
     @property
     def has_leader(self) -> bool:
         """Whether this host leads, or hears from the leader of the latest epoch that it knows."""
-        record, (epoch, heard_at) = self.record, self._heard
+        record, (epoch, heard_at) = self.record, self._last_heartbeat
         if self.leader is not None or record is None or self._session is None:
             return self.is_leading
-        return record.epoch == self.epoch == epoch != self._suspected and clock.monotonic() - heard_at < SILENCE
+        return (
+            record.epoch == self.epoch == epoch != self._dead_leader_epoch
+            and clock.monotonic() - heard_at < LEADER_TIMEOUT
+        )
 
     def failure(self) -> str:
         """Return why this host is not healthy, whatever the others do, without names or addresses."""
         return self.watchdog.problem or health.failure()
 
-    def obstacle(self) -> str:
+    def not_ready_reason(self) -> str:
         """Return why this host is not ready, without names or addresses.
 
         A leader is ready if it accepts appends. A follower is ready if it could take over.
@@ -628,9 +633,9 @@ class Node:
         }
 
 
-def refuse_if_incompatible(connection: Connection, me: str, hello: Message) -> str:
+def refuse_if_incompatible(connection: ReplicationConnection, me: str, hello: Message) -> str:
     """Refuse a leader whose versions are incompatible, and return why; empty if they are compatible."""
-    problem = refusal(me, host_of(hello.facts["leader"]), hello.facts)
+    problem = refusal(me, host_of(hello.json["leader"]), hello.json)
     if problem:
-        connection.send(Message(REFUSED, body=facts(versions=own_versions())))
+        connection.send(Message(REFUSED, body=json_body(versions=own_versions())))
     return problem

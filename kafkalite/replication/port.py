@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kafkalite.log import log
-from kafkalite.replication.connection import MAX_GREETING_BYTES, Connection, Message, accept
+from kafkalite.replication.connection import MAX_GREETING_BYTES, Message, ReplicationConnection, accept
 from kafkalite.replication.secret import Secret
 
-MAX_STRANGERS: Final = 16
+MAX_UNAUTHENTICATED: Final = 16
 MAX_CLOSING: Final = 8
 """Additional connections that were replaced, but whose threads have not exited yet."""
 POLL_SECONDS: Final = 0.05
@@ -26,14 +26,14 @@ class Port:
 
     def __init__(
         self, listening: socket.socket, secret: Secret | None, timeout: float,
-        serve: Callable[[Connection, Message], object],
+        serve: Callable[[ReplicationConnection, Message], object],
     ) -> None:  # fmt: skip
         self._listening = listening
         self._secret = secret
         self._timeout = timeout
         self._serve = serve
         self._lock = threading.Lock()
-        self._strangers: dict[socket.socket, str] = {}
+        self._unauthenticated: dict[socket.socket, str] = {}
         """A duplicate of each socket, because TLS detaches the original, with the peer's address; oldest first."""
         self._closing: set[socket.socket] = set()
         self._is_closed = threading.Event()
@@ -42,15 +42,15 @@ class Port:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop accepting, and hang up on the connections that have not sent a greeting."""
+        """Stop accepting, and close the connections that have not sent a greeting."""
         self._is_closed.set()
         with contextlib.suppress(OSError):
             self._listening.shutdown(socket.SHUT_RDWR)  # interrupts `accept` on Linux; on macOS it times out
         self._thread.join()
         self._listening.close()
         with self._lock:
-            for one in list(self._strangers):
-                self._hang_up(one)
+            for one in list(self._unauthenticated):
+                self._disconnect(one)
 
     def _listen(self) -> None:
         while not self._is_closed.is_set():
@@ -65,18 +65,18 @@ class Port:
     def _admit(self, accepted: socket.socket, address: str) -> None:
         with self._lock, contextlib.ExitStack() as refusing:
             refusing.enter_context(accepted)
-            if len(self._strangers) >= MAX_STRANGERS:
+            if len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
                 if len(self._closing) >= MAX_CLOSING:
                     return
-                counts = Counter(self._strangers.values())
-                self._hang_up(max(self._strangers, key=lambda one: counts[self._strangers[one]]))
+                counts = Counter(self._unauthenticated.values())
+                self._disconnect(max(self._unauthenticated, key=lambda one: counts[self._unauthenticated[one]]))
             duplicate = refusing.enter_context(accepted.dup())
             threading.Thread(target=self._run, args=(accepted, duplicate), name="kafkalite-peer", daemon=True).start()
-            self._strangers[duplicate] = address
+            self._unauthenticated[duplicate] = address
             refusing.pop_all()
 
-    def _hang_up(self, duplicate: socket.socket) -> None:
-        del self._strangers[duplicate]
+    def _disconnect(self, duplicate: socket.socket) -> None:
+        del self._unauthenticated[duplicate]
         self._closing.add(duplicate)
         with contextlib.suppress(OSError):
             duplicate.shutdown(socket.SHUT_RDWR)
@@ -90,7 +90,7 @@ class Port:
                     greeting = connection.receive(MAX_GREETING_BYTES)
                 finally:
                     with self._lock, duplicate:
-                        self._strangers.pop(duplicate, None)
+                        self._unauthenticated.pop(duplicate, None)
                         self._closing.discard(duplicate)
                 self._serve(connection, greeting)
             except OSError as error:

@@ -5,7 +5,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import ConfigError
-from kafkalite.replication.member import Member
+from kafkalite.replication.member import ClusterMember
 from kafkalite.system import disk
 
 RECORD: Final = "record"
@@ -33,13 +33,13 @@ class LeadershipRecord(NamedTuple):
         """Return the value to write to etcd, with a new nonce."""
         return self._replace(nonce=disk.random_bytes(8).hex(), moved=dict(self.moved))._asdict()
 
-    def located(self, members: Mapping[str, Member]) -> dict[str, Member]:
+    def with_current_addresses(self, members: Mapping[str, ClusterMember]) -> dict[str, ClusterMember]:
         """Return the members at their current addresses."""
         return {name: one.at(self.moved[name]) if name in self.moved else one for name, one in members.items()}
 
-    def check_address(self, me: Member) -> None:
+    def check_address(self, me: ClusterMember) -> None:
         """Raise `ConfigError` if another machine has this host's name."""
-        now = self.located({me.name: me})[me.name]
+        now = self.with_current_addresses({me.name: me})[me.name]
         if now != me:
             raise ConfigError(
                 f"host {me.name} was replaced: its address is {now.bootstrap}, so this one at {me.bootstrap} stops. "

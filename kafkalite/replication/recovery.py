@@ -15,13 +15,13 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import ConfigError, KafkaTimeoutError, NotEnoughReplicasError
-from kafkalite.replication.connection import HELLO, TAIL, Message, connect, facts
-from kafkalite.replication.etcd import Etcd, Found, Unanswered
-from kafkalite.replication.leader import LATE, new_term
-from kafkalite.replication.member import Member
+from kafkalite.replication.connection import HELLO, TAIL, Message, connect, json_body
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
+from kafkalite.replication.leader import REPLICA_TIMEOUT, new_term
+from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.node import POLL_SECONDS
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
-from kafkalite.replication.status import ask_host
+from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -43,7 +43,7 @@ class _Tail(NamedTuple):
     copy: str
 
 
-def recover(members: Mapping[str, Member], etcd: Etcd, *, force: bool) -> str:
+def recover(members: Mapping[str, ClusterMember], etcd: Etcd, *, force: bool) -> str:
     """Make the host that has all acknowledged records the leader, and return its name.
 
     Raises `ConfigError` if there is nothing to recover, or the hosts have different stores, and
@@ -52,8 +52,8 @@ def recover(members: Mapping[str, Member], etcd: Etcd, *, force: bool) -> str:
     try:
         (found,) = etcd.get(RECORD)
         if found.value:
-            members = LeadershipRecord(**found.value).located(members)
-        answers = {name: answer for name, member in members.items() if "copy" in (answer := ask_host(member))}
+            members = LeadershipRecord(**found.value).with_current_addresses(members)
+        answers = {name: answer for name, member in members.items() if "copy" in (answer := request_status(member))}
         _check_present(members, answers, force=force)
         wanted = _frozen(found, answers, force=force)
         _check_addresses(members, answers)
@@ -63,12 +63,12 @@ def recover(members: Mapping[str, Member], etcd: Etcd, *, force: bool) -> str:
         best = max(tails)
         etcd.put(FLOOR, None)
         _write(etcd, frozen, wanted._replace(leader=best.copy, in_sync=[best.copy]))
-    except Unanswered as error:
+    except EtcdUnavailableError as error:
         raise KafkaTimeoutError(f"{error}: start the hosts first, or check --etcd; then try again") from None
     return best.name
 
 
-def _check_present(members: Mapping[str, Member], present: Collection[str], *, force: bool) -> None:
+def _check_present(members: Mapping[str, ClusterMember], present: Collection[str], *, force: bool) -> None:
     missing = sorted(members.keys() - set(present))
     if not present or (len(missing) >= MIN_IN_SYNC and not force):
         raise NotEnoughReplicasError(
@@ -77,7 +77,7 @@ def _check_present(members: Mapping[str, Member], present: Collection[str], *, f
         )
 
 
-def _check_addresses(members: Mapping[str, Member], answers: Mapping[str, Mapping[str, Any]]) -> None:
+def _check_addresses(members: Mapping[str, ClusterMember], answers: Mapping[str, Mapping[str, Any]]) -> None:
     """Raise `ConfigError` if the hosts disagree on the addresses: a replaced host must not count as present."""
     expected = {name: [one.host, one.port] for name, one in members.items()}
     if different := [name for name, answer in answers.items() if answer["members"] != expected]:
@@ -86,7 +86,7 @@ def _check_addresses(members: Mapping[str, Member], answers: Mapping[str, Mappin
         )
 
 
-def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
+def _frozen(found: VersionedValue, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
     """Return a record of a new epoch, in which nobody leads."""
     stores = {name: answer["store"] for name, answer in answers.items()}
     if len(set(stores.values())) > 1:
@@ -108,7 +108,7 @@ def _frozen(found: Found, answers: Mapping[str, Mapping[str, Any]], *, force: bo
     return LeadershipRecord(epoch + EPOCHS_AHEAD, leader, [], new_term(), store, moved=moved)
 
 
-def _write(etcd: Etcd, found: Found, record: LeadershipRecord) -> Found:
+def _write(etcd: Etcd, found: VersionedValue, record: LeadershipRecord) -> VersionedValue:
     is_written, now = etcd.replace(RECORD, found, record.to_write())
     if not is_written:
         raise ConfigError(
@@ -117,18 +117,20 @@ def _write(etcd: Etcd, found: Found, record: LeadershipRecord) -> Found:
     return now
 
 
-def _tail(member: Member, record: LeadershipRecord) -> _Tail | None:
+def _tail(member: ClusterMember, record: LeadershipRecord) -> _Tail | None:
     """Send HELLO to a host as the leader of this epoch; None if it does not answer."""
     deadline = Deadline(GREETING_TIMEOUT)
-    greeting = Message(HELLO, record.epoch, body=facts(leader="recovery", store=record.store, versions=own_versions()))
+    greeting = Message(
+        HELLO, record.epoch, body=json_body(leader="recovery", store=record.store, versions=own_versions())
+    )
     while not deadline.passed():
         with (
             contextlib.suppress(OSError, ValueError),
-            contextlib.closing(connect(member.replication, LATE, member.secret)) as connection,
+            contextlib.closing(connect(member.replication, REPLICA_TIMEOUT, member.secret)) as connection,
         ):
             connection.send(greeting)
             answer = connection.receive()
-            if answer.kind == TAIL and answer.facts["copy"]:
-                return _Tail(answer.facts["era"], answer.facts["boundaries"][-1][0], member.name, answer.facts["copy"])
+            if answer.kind == TAIL and answer.json["copy"]:
+                return _Tail(answer.json["era"], answer.json["boundaries"][-1][0], member.name, answer.json["copy"])
         clock.sleep(POLL_SECONDS)
     return None

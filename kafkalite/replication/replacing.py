@@ -11,18 +11,18 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaTimeoutError, NotEnoughReplicasError
-from kafkalite.replication.etcd import Etcd, Unanswered
-from kafkalite.replication.member import Member
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
+from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.node import POLL_SECONDS
 from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
-from kafkalite.replication.status import ask_host
+from kafkalite.replication.status import request_status
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
 STEP_TIMEOUT: Final = 30.0
 
 
-def replace_host(members: Mapping[str, Member], name: str, etcd: Etcd, *, is_own_etcd: bool) -> None:
+def replace_host(members: Mapping[str, ClusterMember], name: str, etcd: Etcd, *, is_own_etcd: bool) -> None:
     """Move the host `name` to its address in `members`.
 
     Raises `ConfigError` if the other hosts could not work with it, `NotEnoughReplicasError` if its replica is still
@@ -48,13 +48,13 @@ def _repeat(step: Callable[[], bool], problem: str) -> None:
         try:
             if step():
                 return
-        except Unanswered as error:
+        except EtcdUnavailableError as error:
             problem = str(error)
         clock.sleep(POLL_SECONDS)
     raise KafkaTimeoutError(f"{problem}: check `kafkalite cluster status`, and run this command again")
 
 
-def _move(members: Mapping[str, Member], new: Member, etcd: Etcd) -> bool:
+def _move(members: Mapping[str, ClusterMember], new: ClusterMember, etcd: Etcd) -> bool:
     (found,) = etcd.get(RECORD)
     if found.value is None:
         raise ConfigError("etcd has no record of a replicated store: check --peers and --etcd")
@@ -62,7 +62,7 @@ def _move(members: Mapping[str, Member], new: Member, etcd: Etcd) -> bool:
     if record.moved.get(new.name) == [new.host, new.port]:
         return True
     rest = [copy for copy in record.in_sync if host_of(copy) != new.name]
-    answers = {name: ask_host(member) for name, member in members.items() if name != new.name}
+    answers = {name: request_status(member) for name, member in members.items() if name != new.name}
     live = [
         copy for copy in rest if (one := answers.get(host_of(copy), {})).get("copy") == copy and not one["is_damaged"]
     ]
@@ -78,7 +78,9 @@ def _move(members: Mapping[str, Member], new: Member, etcd: Etcd) -> bool:
     return etcd.replace(RECORD, found, wanted.to_write())[0]
 
 
-def _check_addresses(members: Mapping[str, Member], new: Member, running: Mapping[str, list[object]]) -> None:
+def _check_addresses(
+    members: Mapping[str, ClusterMember], new: ClusterMember, running: Mapping[str, list[object]]
+) -> None:
     """Raise `ConfigError` unless the address of `new` is the only difference from the hosts that are `running`."""
     changed = {name for name, one in members.items() if running.get(name) != [one.host, one.port]}
     if changed != {new.name} or members.keys() != running.keys():
@@ -94,9 +96,11 @@ def _is_led_by_others(name: str, etcd: Etcd) -> bool:
     return host_of(record.leader) != name or record.leader in record.in_sync  # the new host may lead by now
 
 
-def _remove_from_etcd(members: Mapping[str, Member], name: str, etcd: Etcd) -> bool:
+def _remove_from_etcd(members: Mapping[str, ClusterMember], name: str, etcd: Etcd) -> bool:
     """Remove the old host's member. One that was added but has never run has no name."""
-    current = {one.etcd_peer for one in LeadershipRecord(**etcd.get(RECORD)[0].value).located(members).values()}
+    current = {
+        one.etcd_peer for one in LeadershipRecord(**etcd.get(RECORD)[0].value).with_current_addresses(members).values()
+    }
     for member in etcd.call("cluster/member/list", {})["members"]:
         if member.get("name", name) == name and current.isdisjoint(member["peerURLs"]):
             etcd.call("cluster/member/remove", {"ID": member["ID"]})

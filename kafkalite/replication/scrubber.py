@@ -1,7 +1,7 @@
 """Scrubber: repeatedly reads a replica's journal from disk, and verifies every frame.
 
 A follower never reads what it has written, so damage would otherwise stay unnoticed until that replica leads. The first
-pass runs at full speed, and so does one after `suspect`. All others are throttled.
+pass runs at full speed, and so does one after `verify_now`. All others are throttled.
 """
 
 import contextlib
@@ -36,19 +36,19 @@ class Scrubber:
         self._engine = engine
         self._on_damage = on_damage
         self._is_closed = False
-        self._hurry = threading.Event()
+        self._wakeup = threading.Event()
         self._thread = threading.Thread(target=self._run, name="kafkalite-scrubber", daemon=True)
         self._thread.start()
 
-    def suspect(self) -> None:
+    def verify_now(self) -> None:
         """Verify the journal now, because some of its bytes were rejected."""
         if not self.damage:
-            self._hurry.set()
+            self._wakeup.set()
 
     def close(self) -> None:
         """Stop the thread, and wait for it."""
         self._is_closed = True
-        self._hurry.set()
+        self._wakeup.set()
         self._thread.join()
 
     def _run(self) -> None:
@@ -60,8 +60,8 @@ class Scrubber:
                 log().info("%s could not be verified: %s", self._engine.place.path, str(error))
             self.has_verified.set()
             if not self._is_closed:
-                is_urgent = self._hurry.wait(PAUSE_SECONDS)
-                self._hurry.clear()
+                is_urgent = self._wakeup.wait(PAUSE_SECONDS)
+                self._wakeup.clear()
 
     def _scrub(self, *, is_urgent: bool) -> None:
         try:
@@ -69,7 +69,7 @@ class Scrubber:
                 if self._is_closed:
                     return
                 if not is_urgent:
-                    self._hurry.wait(size / BYTES_PER_SECOND)
+                    self._wakeup.wait(size / BYTES_PER_SECOND)
         except CorruptRecordError as error:
             is_new, self.damage = not self.damage, str(error)
             if is_new:

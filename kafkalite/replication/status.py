@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.replication.connection import STATUS, Message, connect
-from kafkalite.replication.leader import LATE
-from kafkalite.replication.member import Member, parse_peers
+from kafkalite.replication.leader import REPLICA_TIMEOUT
+from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.versions import incompatibility, versions_in
 
@@ -26,30 +26,32 @@ class HostStatus(NamedTuple):
     problem: str
 
 
-def ask(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
+def request_cluster_status(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
     """Return the status of every host, given the address of one; it is empty for a host that does not respond."""
     (given,) = parse_peers(f"given={address}", secret).values()
-    first = ask_host(given)
+    first = request_status(given)
     if not first:
         raise KafkaTimeoutError(
             f"no host answers at {given.bootstrap}: pass the address of another one, and the --secret that the hosts "
             "use"
         )
-    return {name: ask_host(Member(name, host, port, secret)) for name, (host, port) in first["members"].items()}
+    return {
+        name: request_status(ClusterMember(name, host, port, secret)) for name, (host, port) in first["members"].items()
+    }
 
 
-def ask_host(member: Member) -> dict[str, Any]:
+def request_status(member: ClusterMember) -> dict[str, Any]:
     """Return a host's status; empty if it does not respond."""
     try:
-        return _ask(member)
+        return _request_status(member)
     except (OSError, ValueError):
         return {}
 
 
-def _ask(member: Member) -> dict[str, Any]:
-    with contextlib.closing(connect(member.replication, LATE, member.secret)) as asked:
+def _request_status(member: ClusterMember) -> dict[str, Any]:
+    with contextlib.closing(connect(member.replication, REPLICA_TIMEOUT, member.secret)) as asked:
         asked.send(Message(STATUS))
-        return dict(asked.receive().facts)
+        return dict(asked.receive().json)
 
 
 def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
@@ -73,13 +75,13 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
     return rows
 
 
-def peer_problems(members: Mapping[str, Member], me: str) -> list[str]:
+def peer_problems(members: Mapping[str, ClusterMember], me: str) -> list[str]:
     """Return, for each other host that this one cannot work with, the reason."""
     found = []
     expected = [[name, [one.host, one.port]] for name, one in members.items()]
     for name, member in members.items():
         try:
-            if name != me and [list(one) for one in _ask(member).get("members", {}).items()] != expected:
+            if name != me and [list(one) for one in _request_status(member).get("members", {}).items()] != expected:
                 found.append(f"{name} runs with different --peers")
         except (OSError, ValueError) as error:
             is_connected = isinstance(error, (ssl.SSLError, ConnectionError, ValueError))

@@ -14,7 +14,7 @@ PROTOCOL: Final = 2
 MIN_PROTOCOL: Final = 2
 
 
-class Versions(NamedTuple):
+class HostVersions(NamedTuple):
     """A host's versions. One that sends none has the defaults, and is refused."""
 
     software: str = "unknown"
@@ -30,16 +30,16 @@ class Versions(NamedTuple):
 
 def own_versions() -> dict[str, Any]:
     """Return this host's versions, for the field `versions` of a message."""
-    return Versions(__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
+    return HostVersions(__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
 
 
-def versions_in(facts: Mapping[str, Any]) -> Versions:
+def versions_in(facts: Mapping[str, Any]) -> HostVersions:
     """Return the versions in a message's body. Fields that a later release added are ignored."""
     sent = dict(facts.get("versions", {}))
-    return Versions(**{name: sent[name] for name in Versions._fields if name in sent})
+    return HostVersions(**{name: sent[name] for name in HostVersions._fields if name in sent})
 
 
-def incompatibility(hosts: Mapping[str, Versions]) -> str:
+def incompatibility(hosts: Mapping[str, HostVersions]) -> str:
     """Return why two of these hosts cannot replicate together, and which one to upgrade; empty if all can."""
     for older, old in hosts.items():
         for newer, new in hosts.items():
@@ -53,4 +53,4 @@ def incompatibility(hosts: Mapping[str, Versions]) -> str:
 
 def refusal(me: str, peer: str, facts: Mapping[str, Any]) -> str:
     """Return why this host cannot replicate with the peer that sent a message; empty if it can."""
-    return incompatibility({f"host {me}": Versions(**own_versions()), f"host {peer}": versions_in(facts)})
+    return incompatibility({f"host {me}": HostVersions(**own_versions()), f"host {peer}": versions_in(facts)})

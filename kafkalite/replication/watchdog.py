@@ -1,4 +1,4 @@
-"""Watchdog: proves every second that a replica can write.
+"""Watchdog: verifies every second that a replica can write.
 
 Heartbeats show only that a process runs. So a thread does what a commit needs: it takes the locks, prepares the next
 segment, writes to the journal and the index, and flushes. A disk that hangs, fails or is full then shows as an attempt

@@ -80,20 +80,20 @@ class Broker:
         """Whether this broker coordinates all groups and transactions, or none."""
         return self.leader_epoch != NOT_LEADING
 
-    def check_coordinates(self) -> None:
+    def check_is_coordinator(self) -> None:
         """Raise `RefusalError` unless this broker is the coordinator."""
         if not self.is_coordinator:
             raise RefusalError(
                 ErrorCode.NOT_COORDINATOR, "this broker is not the leader: look up the coordinator again"
             )
 
-    def prove_leadership(self) -> None:
+    def verify_leadership(self) -> None:
         """Block until this broker is known to have all commits that were acknowledged before this call.
 
         A leader that was paused or cut off may have been replaced. Raises `NotLeaderError`.
         """
         if self.cluster is not None and self.is_coordinator:
-            self.cluster.prove()
+            self.cluster.verify_leadership()
 
     def can_read(self) -> bool:
         """Return whether the event loop can read the index without blocking."""

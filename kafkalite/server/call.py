@@ -18,7 +18,7 @@ from kafkalite.server.logs.topics import MAX_QUOTED
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.security.authentication import Authentication
 from kafkalite.server.security.authorizer import ClientIdentity, needs_administrator
-from kafkalite.server.security.permissions import OPERATIONS, REFUSALS, Rights
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS, OPERATIONS, RequiredPermissions
 from kafkalite.system.loop.threads import COMMITS
 
 T = TypeVar("T")
@@ -33,7 +33,7 @@ class Call(NamedTuple):
     """The connection's authentication state; see `client`."""
     version: int
     client_id: str
-    rights: Rights
+    permissions: RequiredPermissions
     """The permissions that the request's API requires."""
     pool: str = COMMITS
     """The threads for this request; see `limits`."""
@@ -85,7 +85,8 @@ class Call(NamedTuple):
             raise
         if topic_id != NO_UUID and not self.allows("TOPIC", found.name, epoch=found.epoch):
             raise RefusalError(
-                REFUSALS["TOPIC"], f"{self.client.principal} is not authorized for the topic with id {topic_id.hex()}"
+                AUTHORIZATION_ERRORS["TOPIC"],
+                f"{self.client.principal} is not authorized for the topic with id {topic_id.hex()}",
             )
         self.check("TOPIC", found.name, epoch=found.epoch)
         return found
@@ -97,23 +98,23 @@ class Call(NamedTuple):
         if self.injection is not None:
             self.injection.check(kind, name)
         if not self.allows(kind, name, operation, epoch):
-            what = f"{operation or self.rights[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
-            if needs_administrator(operation or self.rights[kind], kind, name):
+            what = f"{operation or self.permissions[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
+            if needs_administrator(operation or self.permissions[kind], kind, name):
                 what += ", which also needs ALTER on CLUSTER"
             raise RefusalError(
-                REFUSALS[kind],
+                AUTHORIZATION_ERRORS[kind],
                 f"{self.client.principal} is not authorized for {what}: grant it with `kafkalite acl add`",
             )
 
     def allows(
         self, kind: ResourceType, name: str = CLUSTER, operation: AclOperation | None = None, epoch: int | None = None
     ) -> bool:
-        """Return whether the client may perform an operation on a resource, by default the API's (`rights`).
+        """Return whether the client may perform an operation on a resource, by default the API's (`permissions`).
 
         Pass the catalog's `epoch` if it was just read.
         """
         rules = self.broker.authorizer.rules(epoch)
-        return rules.is_open or rules.allows(self.client, operation or self.rights[kind], kind, name)
+        return rules.is_open or rules.allows(self.client, operation or self.permissions[kind], kind, name)
 
     def check_creation(self, topic: str) -> None:
         """Raise `RefusalError` unless the client has CREATE on the cluster or on this topic."""
@@ -126,8 +127,8 @@ class Call(NamedTuple):
         """Raise `RefusalError` unless the client is authorized for all topics of a group, without naming them."""
         if not all(self.allows("TOPIC", name) for name in names):
             raise RefusalError(
-                REFUSALS["TOPIC"],
-                f"{self.client.principal} is not authorized for {self.rights['TOPIC']} on every topic of group "
+                AUTHORIZATION_ERRORS["TOPIC"],
+                f"{self.client.principal} is not authorized for {self.permissions['TOPIC']} on every topic of group "
                 f"{group_id!r}",
             )
 
@@ -147,7 +148,7 @@ class Call(NamedTuple):
         """Pass a member's request to its group, and wait for the response while the client is connected."""
         await self.broker.until_readable()
         self.check("GROUP", group_id)
-        self.broker.check_coordinates()
-        answer = self.broker.coordinator.ask(group_id, event_for, self.stream)
+        self.broker.check_is_coordinator()
+        answer = self.broker.coordinator.submit(group_id, event_for, self.stream)
         with self.stream.cancelable():
             return await answer

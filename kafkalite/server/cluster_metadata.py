@@ -59,5 +59,5 @@ class Replication(NamedTuple):
     """Called when a client fetches a damaged batch."""
     online_brokers: Callable[[], Mapping[int, bool]] = dict
     """On the leader, returns the ids of the brokers that are running, each with whether it is in sync right now."""
-    prove: Callable[[], object] = bool
+    verify_leadership: Callable[[], object] = bool
     """On the leader, blocks until it is known that no other host has taken over. Raises `NotLeaderError`."""

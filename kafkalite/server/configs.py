@@ -38,7 +38,7 @@ _STORE_SETTINGS: Final = {
 """The store's settings that Kafka has as broker settings."""
 
 
-class Described(NamedTuple):
+class DescribedSetting(NamedTuple):
     """A setting, as the server describes it to a client."""
 
     name: str
@@ -63,7 +63,7 @@ class Described(NamedTuple):
         return self.default if self.default and not self.synonyms else self.synonyms[0]
 
 
-def row_of(scope: Scope, dotted: str) -> Setting | None:
+def find_setting(scope: Scope, dotted: str) -> Setting | None:
     """Return the setting with this name in Kafka's spelling, or None."""
     return None if "_" in dotted else SETTINGS[scope].get(dotted.replace(".", "_"))
 
@@ -90,7 +90,7 @@ def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: 
     config.check_group(call.broker.group_defaults, overrides, changes)
 
 
-def of_topic(overrides: Mapping[str, Any]) -> list[Described]:
+def describe_topic(overrides: Mapping[str, Any]) -> list[DescribedSetting]:
     """Describe a topic's settings. One that Kafka lacks is listed only if it differs from its default."""
     found = []
     for name, row in SETTINGS["topic"].items():
@@ -100,38 +100,38 @@ def of_topic(overrides: Mapping[str, Any]) -> list[Described]:
         default = _synonym(row.broker_name or name, row.default, DEFAULT_SOURCE)
         if row.broker_name:
             synonyms.append(default)
-        found.append(Described(_dotted(name), _type_of(row), row.meaning, synonyms, default))
+        found.append(DescribedSetting(_dotted(name), _type_of(row), row.meaning, synonyms, default))
     return found
 
 
-def of_group(overrides: Mapping[str, Any], call: Call) -> list[Described]:
+def describe_group(overrides: Mapping[str, Any], call: Call) -> list[DescribedSetting]:
     """Describe a group's settings."""
     found = []
     for name, row in SETTINGS["group_config"].items():
         synonyms = [_synonym(name, overrides[name], GROUP_SOURCE)] if name in overrides else []
         broker_name = name if name in _UNPREFIXED else f"group_{name}"
         synonyms += _static(broker_name, call.broker.group_defaults[name], row.default)
-        found.append(Described(_dotted(name), _type_of(row), row.meaning, synonyms))
+        found.append(DescribedSetting(_dotted(name), _type_of(row), row.meaning, synonyms))
     return found
 
 
-def of_broker(number: int, call: Call) -> list[Described]:
+def describe_broker(number: int, call: Call) -> list[DescribedSetting]:
     """Describe the server's settings, the defaults of topics, and the facts that Kafka's tools read as settings."""
     listener = host_and_port(*call.brokers.addresses[number])
     server = {**call.broker.settings, "advertised_listeners": f"{_security_protocol(call)}://{listener}"}
     found = [
-        Described(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))
+        DescribedSetting(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))
         for name, row in SETTINGS["server"].items()
     ]
     store = call.broker.engine.settings()
     for name, kind in _STORE_SETTINGS.items():
         row = SETTINGS["store"][name]
         value = min(store[name], INT32_MAX) if kind == INT else store[name]
-        found.append(Described(_dotted(name), kind, row.meaning, _static(name, value, row.default)))
+        found.append(DescribedSetting(_dotted(name), kind, row.meaning, _static(name, value, row.default)))
     for _, row in sorted(SETTINGS["topic"].items()):
         if row.broker_name:
             default = _synonym(row.broker_name, row.default, DEFAULT_SOURCE)
-            found.append(Described(row.broker_name, _type_of(row), row.meaning, [default]))
+            found.append(DescribedSetting(row.broker_name, _type_of(row), row.meaning, [default]))
     replicas = len(call.brokers.addresses)
     for name, kind, value in (
         ("broker.id", INT, number),
@@ -149,7 +149,7 @@ def of_broker(number: int, call: Call) -> list[Described]:
         ("remote.log.storage.system.enable", BOOLEAN, False),
         ("transaction.two.phase.commit.enable", BOOLEAN, False),
     ):
-        found.append(Described(name, kind, None, [_synonym(name, value, BROKER_SOURCE)]))
+        found.append(DescribedSetting(name, kind, None, [_synonym(name, value, BROKER_SOURCE)]))
     return found
 
 

@@ -104,13 +104,20 @@ class ClientConnection:
         injection = Injection(faults, api.key) if faults.pending else None
         try:
             call = Call(
-                self._broker, self._stream, self._authentication, version, client_id, endpoint.rights, pool, injection
+                self._broker,
+                self._stream,
+                self._authentication,
+                version,
+                client_id,
+                endpoint.permissions,
+                pool,
+                injection,
             )
             response = await forwarding.handle(endpoint, message, call)
             if endpoint.is_long_poll:
                 await self._authentication.check(api.request.__name__, may_expire=False)
         except asyncio.CancelledError:
-            if not self._stream.is_over:
+            if not self._stream.is_ended:
                 raise
             return  # the client no longer waits: see `RequestStream.cancelable`
         self._broker.request_count += 1
@@ -181,5 +188,5 @@ class ClientConnection:
             with self._stream.cancelable():
                 await asyncio.sleep(wait_ms / 1000)
         except asyncio.CancelledError:
-            if not self._stream.is_over:
+            if not self._stream.is_ended:
                 raise

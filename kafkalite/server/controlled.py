@@ -224,7 +224,7 @@ class ControlledServer:
         if self._server is None:
             move_clock()
         else:
-            self._in_loop(lambda: self._broker.coordinator.jump(move_clock))
+            self._in_loop(lambda: self._broker.coordinator.advance_clock(move_clock))
         timer_of(engine_of(self._store)).catch_up()
         self._store.compact()
 

@@ -7,7 +7,7 @@ from typing import Any
 from kafkalite.protocol.api import Api
 from kafkalite.server.call import Call
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import Rights
+from kafkalite.server.security.permissions import RequiredPermissions
 
 Handler = Callable[[Any, Call], Awaitable[Any]]
 """Takes a request and returns its response, or None to send no response."""
@@ -22,7 +22,7 @@ class Endpoint:
     _: KW_ONLY
     versions: tuple[int, int]
     """The first and the last version that the handler implements. ApiVersions advertises them."""
-    rights: Rights
+    permissions: RequiredPermissions
     """The operation that the API needs on each type of resource. The handler names the resources (`Call.check`)."""
     limits: Limits
     quota: str | None = None

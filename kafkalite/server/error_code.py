@@ -45,9 +45,9 @@ def coordinator_code_of(error: KafkaliteError) -> int:
     return ErrorCode.COORDINATOR_NOT_AVAILABLE if error.retriable else code_of(error)
 
 
-def fencing_code_of(error: KafkaliteError, *, knows_fencing: bool) -> int:
+def fencing_code_of(error: KafkaliteError, *, has_producer_fenced: bool) -> int:
     """Return the code for a transaction's error. Older versions report fencing as INVALID_PRODUCER_EPOCH."""
-    is_old = isinstance(error, ProducerFencedError) and not knows_fencing
+    is_old = isinstance(error, ProducerFencedError) and not has_producer_fenced
     return ErrorCode.INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)
 
 

@@ -17,7 +17,7 @@ from kafkalite.model import AclOperation
 from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.server.call import Call
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 
 R = TypeVar("R")
 
@@ -26,21 +26,22 @@ MAX_MESSAGE_LENGTH: Final = 2000
 
 
 async def on_leader(
-    call: Call, work: Callable[[], R], pool: str | None = None, *, proves: bool = True
+    call: Call, work: Callable[[], R], pool: str | None = None, *, verifies_leadership: bool = True
 ) -> R | ErrorDetails:
     """Run `work` in a thread if this broker is the leader, and return its result or its error.
 
-    It sees all commits that were acknowledged before, unless `proves` is false: storing a commit is a proof too.
+    It sees all commits that were acknowledged before, unless `verifies_leadership` is false: storing a commit is a
+    proof too.
     """
 
-    def proved() -> R:
-        call.broker.prove_leadership()
+    def verified() -> R:
+        call.broker.verify_leadership()
         return work()
 
     try:
         if not call.broker.is_coordinator:
             raise NotLeaderError("this broker is not the leader: request the metadata again")
-        return await call.broker.threads.call(proved if proves else work, pool or call.pool)
+        return await call.broker.threads.call(verified if verifies_leadership else work, pool or call.pool)
     except KafkaliteError as error:
         return failure_of(error, call)
 
@@ -49,7 +50,7 @@ def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
     """Describe an error to a client, without the store's path."""
     kind = type(error)
     if isinstance(error, RefusalError):
-        kind = StorePermissionError if error.kafka_code in REFUSALS.values() else ConfigError
+        kind = StorePermissionError if error.kafka_code in AUTHORIZATION_ERRORS.values() else ConfigError
     message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]
     expected, actual = (error.expected, error.actual) if isinstance(error, OffsetConflictError) else (-1, -1)
     return ErrorDetails(

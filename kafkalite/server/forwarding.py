@@ -47,10 +47,10 @@ async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
     return response
 
 
-async def answer(broker: Broker, endpoint: Endpoint, envelope: ForwardedRequest) -> bytes:
+async def handle_forwarded(broker: Broker, endpoint: Endpoint, envelope: ForwardedRequest) -> bytes:
     """Handle a forwarded request on the leader, and return the response body. `Call.stream` is unavailable."""
     api, version = endpoint.api, envelope.version
     login = _Login(ClientIdentity(envelope.principal, envelope.host))
-    call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, endpoint.rights)
+    call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, endpoint.permissions)
     response = await handle(endpoint, api.decode_request(envelope.body, 0, version), call)
     return b"".join(encode(response, version, is_flexible=version >= api.flexible))

@@ -34,7 +34,7 @@ MAX_JOIN_BYTES: Final = 2 * MIB
 LARGE_ITEMS: Final = 1000
 LARGE_BYTES: Final = 2 * MIB
 """A request with more items or bytes than this runs in the pool for large requests."""
-FOR_LARGE: Final = {READS: SCANS, COMMITS: MAINTENANCE}
+LARGE_REQUEST_POOLS: Final = {READS: SCANS, COMMITS: MAINTENANCE}
 
 
 class Limits(NamedTuple):
@@ -49,10 +49,10 @@ class Limits(NamedTuple):
 
     def pool_for(self, items: int, size: int) -> str:
         """Return the pool for a request with this many items and bytes."""
-        return FOR_LARGE.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
+        return LARGE_REQUEST_POOLS.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
 
 
-_NAMING: Final = {
+_IDENTIFYING_FIELDS: Final = {
     *("name", "topic", "topic_name", "topic_id", "partition", "partition_index"),
     *("group_id", "resource_type", "resource_name"),
 }
@@ -94,7 +94,7 @@ _FIELDS: Final[dict[type[Struct], tuple[list[str], list[str]]]] = {}
 def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
     """Return the names of a struct's identifying fields, and of its arrays."""
     if kind not in _FIELDS:
-        naming = [one.name for one in fields_of(kind) if one.name in _NAMING]
+        naming = [one.name for one in fields_of(kind) if one.name in _IDENTIFYING_FIELDS]
         _FIELDS[kind] = naming, [one.name for one in fields_of(kind) if type(one.type) is Array]
     return _FIELDS[kind]
 

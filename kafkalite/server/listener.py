@@ -23,7 +23,7 @@ from kafkalite.system import disk
 
 SWEEP_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers. Also the pause before it accepts clients again after a failure."""
-END_SECONDS: Final = 5.0
+SHUTDOWN_SECONDS: Final = 5.0
 """How long `close` waits for in-flight requests."""
 LOGIN_SLOTS: Final = 16
 """Additional connections for peers that are logging in. Their usernames decide whether they may replace another one."""
@@ -74,7 +74,7 @@ class SocketListener:
         for stream in self._streams.values():
             stream.end()
         if self._streams:
-            await asyncio.wait(self._streams, timeout=END_SECONDS)
+            await asyncio.wait(self._streams, timeout=SHUTDOWN_SECONDS)
         for task in self._streams:
             task.cancel()
         self._sweeper.cancel()
@@ -148,7 +148,9 @@ class SocketListener:
 
     def _replace_unverified(self) -> bool:
         """Close the oldest unverified connection of the address that has the most. Return whether there was one."""
-        unverified = {one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_spoken)}
+        unverified = {
+            one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_sent_request)
+        }
         if unverified:
             [(busiest, _)] = Counter(unverified.values()).most_common(1)
             self._evict(next(one for one, host in unverified.items() if host == busiest))

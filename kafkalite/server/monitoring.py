@@ -83,13 +83,13 @@ class Counters:
 
 
 class BrokerState(NamedTuple):
-    """A broker at one moment. Anyone may read `failure` and `obstacle`, so they contain no names or addresses."""
+    """A broker at one moment. Anyone may read `failure` and `not_ready_reason`, so they have no names or addresses."""
 
     counters: Counters
     store: Store | None = None
     failure: str = ""
     """Why the process should be restarted; empty if it is live."""
-    obstacle: str = ""
+    not_ready_reason: str = ""
     """Why it is not ready, apart from a failure."""
     connections: int = 0
     is_leader: bool = False

@@ -4,8 +4,8 @@ A request is its size (int32), then as many bytes. The transport writes them int
 out of it. A request that is larger than the buffer gets a buffer of its own, and is passed on uncopied.
 
 The cost of a peer is limited. A request has a maximum size, and its memory is allocated as it arrives. When
-`READ_AHEAD` bytes of requests are waiting, no more are received. While the peer has `UNREAD` bytes of responses to
-read, none of its requests is handled. A peer that is overdue (`is_overdue`) is dropped.
+`READ_AHEAD_BYTES` bytes of requests are waiting, no more are received. While the peer has `MAX_UNREAD_BYTES` bytes of
+responses to read, none of its requests is handled. A peer that is overdue (`is_overdue`) is dropped.
 
 Large requests and responses of all connections share one budget (`Buffers`).
 """
@@ -23,17 +23,17 @@ from kafkalite.log import log
 SIZE: Final = Struct(">i")
 MIN_REQUEST_BYTES: Final = 8
 """The size of a request header without the client id."""
-RECEIVED: Final = 16 * 1024
+RECEIVE_BUFFER_BYTES: Final = 16 * 1024
 """Size of the buffer that a connection keeps."""
-ALLOCATED: Final = 1024 * 1024
+INITIAL_ALLOCATION_BYTES: Final = 1024 * 1024
 """The initial allocation for a large request, before its bytes have arrived."""
-READ_AHEAD: Final = 64 * 1024
-UNREAD: Final = 1024 * 1024
+READ_AHEAD_BYTES: Final = 64 * 1024
+MAX_UNREAD_BYTES: Final = 1024 * 1024
 UNTRUSTED_BYTES: Final = 64 * 1024
 """The maximum request size for a peer that has yet to log in."""
 TLS_HANDSHAKE: Final = 0x1603
 """The first two bytes of a client that speaks TLS. As the size of a request they would mean 369 MB."""
-SPEAKS_TLS: Final = (
+UNEXPECTED_TLS: Final = (
     "it speaks TLS, and this server has no certificate: start it with one (--tls-cert), or set security.protocol to "
     "PLAINTEXT, or with users to SASL_PLAINTEXT, in the client"
 )
@@ -85,14 +85,14 @@ class RequestStream(asyncio.BufferedProtocol):
         self._on_login = on_login
         self.user: str | None = None
         """The peer's name once it has logged in."""
-        self.has_spoken = False
+        self.has_sent_request = False
         """Whether a whole request has arrived."""
         self.is_trusted = False
         """Whether the peer may use the server, send large requests and be silent for long."""
         self._max_request_bytes = max_request_bytes
         self._idle_seconds = idle_seconds
         self._loop = asyncio.get_running_loop()
-        self._buffer = bytearray(RECEIVED)
+        self._buffer = bytearray(RECEIVE_BUFFER_BYTES)
         self._filled = 0
         self._needed = 0
         """Size of the request at the buffer's front, as far as it is known."""
@@ -106,7 +106,7 @@ class RequestStream(asyncio.BufferedProtocol):
         """Size of the request that the task is working on."""
         self._is_full = False
         self._cancelable_task: asyncio.Task[object] | None = None
-        self.is_over = False
+        self.is_ended = False
         """Whether no more requests will come. Earlier ones can still be read."""
         self._is_lost = False
         self._kept_until = 0.0
@@ -119,7 +119,7 @@ class RequestStream(asyncio.BufferedProtocol):
         """Set up the transport."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        transport.set_write_buffer_limits(high=UNREAD)
+        transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  (asyncio passes it)
         """Return the buffer for the next bytes."""
@@ -138,7 +138,7 @@ class RequestStream(asyncio.BufferedProtocol):
             limit = self._max_request_bytes if self.is_trusted else UNTRUSTED_BYTES
             if not MIN_REQUEST_BYTES <= size <= limit:
                 what = f"it announced a request of {size} bytes, where {MIN_REQUEST_BYTES} to {limit} are allowed"
-                self.drop(SPEAKS_TLS if size >> 16 == TLS_HANDSHAKE else what)
+                self.drop(UNEXPECTED_TLS if size >> 16 == TLS_HANDSHAKE else what)
                 return
             self._needed = SIZE.size + size
             if self._filled - start < self._needed:
@@ -146,7 +146,7 @@ class RequestStream(asyncio.BufferedProtocol):
             self._add(memoryview(self._buffer)[start + SIZE.size : start + self._needed])
             start += self._needed
             self._needed = SIZE.size
-        if start or self._needed > len(self._buffer) == RECEIVED:
+        if start or self._needed > len(self._buffer) == RECEIVE_BUFFER_BYTES:
             self._begin_request(self._buffer[start : self._filled])
         if self._filled == len(self._buffer) > SMALL_BYTES:  # `get_buffer` will double it
             self._buffers.add(self)
@@ -175,13 +175,13 @@ class RequestStream(asyncio.BufferedProtocol):
         """Return the next request without its size prefix, or None if no more will arrive."""
         self._handled_bytes = 0
         while not self._requests:
-            if self.is_over:
+            if self.is_ended:
                 return None
             await self._change()
         request = self._requests.popleft()
         self._handled_bytes = len(request)
         before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes - len(request)
-        if before > READ_AHEAD >= self._waiting_bytes:
+        if before > READ_AHEAD_BYTES >= self._waiting_bytes:
             self.transport.resume_reading()
         return request
 
@@ -194,8 +194,10 @@ class RequestStream(asyncio.BufferedProtocol):
         if self._is_lost:
             return
         self.transport.writelines(chunks)
-        if self.transport.get_write_buffer_size() > UNREAD:  # Python 3.12.0 to 3.12.8 does not check in `writelines`
-            self.transport.set_write_buffer_limits(high=UNREAD)
+        if (
+            self.transport.get_write_buffer_size() > MAX_UNREAD_BYTES
+        ):  # Python 3.12.0 to 3.12.8 does not check in `writelines`
+            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
             self._buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()
@@ -211,7 +213,7 @@ class RequestStream(asyncio.BufferedProtocol):
     @contextlib.contextmanager
     def cancelable(self) -> Iterator[None]:
         """Make a wait for a response cancelable: the task is canceled if the stream ends during the block."""
-        if self.is_over:
+        if self.is_ended:
             raise asyncio.CancelledError
         self._cancelable_task = asyncio.current_task()
         try:
@@ -221,7 +223,7 @@ class RequestStream(asyncio.BufferedProtocol):
 
     def end(self) -> None:
         """Accept no more requests. The task ends after it has handled the earlier ones."""
-        self.is_over = True
+        self.is_ended = True
         if self._cancelable_task is not None:
             self._cancelable_task.cancel()
         self._wake()
@@ -253,7 +255,7 @@ class RequestStream(asyncio.BufferedProtocol):
         receiving = min(self._needed, 2 * size) if self._filled == size else size
         sending = 0 if self._is_lost or self.transport.is_closing() else self.transport.get_write_buffer_size()
         working = self._handled_bytes + self._reserved_bytes
-        return working + (0 if self.is_over else receiving + self._waiting_bytes) + sending
+        return working + (0 if self.is_ended else receiving + self._waiting_bytes) + sending
 
     def is_transferring(self) -> bool:
         """Return whether the peer has yet to send the rest of a request, or to read a response."""
@@ -279,26 +281,26 @@ class RequestStream(asyncio.BufferedProtocol):
         self._requests.clear()
         self._waiting_bytes = 0
         self.transport.abort()
-        self.is_over = True
+        self.is_ended = True
 
     # Helpers
 
     def _add(self, request: memoryview) -> None:
         """Queue a request. One that has a buffer of its own keeps it."""
-        self.has_spoken = True
-        self._requests.append(bytes(request) if len(self._buffer) == RECEIVED else request)
+        self.has_sent_request = True
+        self._requests.append(bytes(request) if len(self._buffer) == RECEIVE_BUFFER_BYTES else request)
         before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes + len(request)
-        if before <= READ_AHEAD < self._waiting_bytes:
+        if before <= READ_AHEAD_BYTES < self._waiting_bytes:
             self.transport.pause_reading()
         self._wake()
 
     def _begin_request(self, received: bytearray) -> None:
         """Continue with a buffer that begins with the next request."""
         self._filled = len(received)
-        if len(self._buffer) == RECEIVED >= self._needed:
+        if len(self._buffer) == RECEIVE_BUFFER_BYTES >= self._needed:
             self._buffer[: self._filled] = received
         else:
-            self._buffer = _resized(received, max(RECEIVED, min(self._needed, ALLOCATED)))
+            self._buffer = _resized(received, max(RECEIVE_BUFFER_BYTES, min(self._needed, INITIAL_ALLOCATION_BYTES)))
 
     async def _change(self) -> None:
         self._waits_since = self._loop.time()

@@ -37,7 +37,7 @@ from kafkalite.system.network import host_and_port
 
 PORT: Final = 9092
 """Kafka's default port."""
-ANYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  (what they stand for)
+WILDCARD_LOOPBACKS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  (what they stand for)
 """The wildcard addresses, and the loopback address for each."""
 
 
@@ -152,7 +152,7 @@ class Server:
     @property
     def bootstrap(self) -> str:
         """The `host:port` that clients use as their `bootstrap.servers`."""
-        return host_and_port(ANYWHERE.get(self.host, self.host), self.port)
+        return host_and_port(WILDCARD_LOOPBACKS.get(self.host, self.host), self.port)
 
     @property
     def connection_count(self) -> int:
@@ -187,7 +187,7 @@ class Server:
 
     def _handle_forwarded(self, envelope: ForwardedRequest) -> "Future[bytes]":
         """Handle a request that a follower forwarded. Raises `RuntimeError` if the server is closed."""
-        handling = forwarding.answer(self._broker, ENDPOINTS[envelope.api_key], envelope)
+        handling = forwarding.handle_forwarded(self._broker, ENDPOINTS[envelope.api_key], envelope)
         try:
             return asyncio.run_coroutine_threadsafe(handling, self._loop)
         except RuntimeError:

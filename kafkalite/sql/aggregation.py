@@ -26,7 +26,7 @@ import pyarrow as pa
 from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.sql.plan import EXTREMES, Plan, is_aggregate
-from kafkalite.sql.state import GROUP, State
+from kafkalite.sql.state import GROUP, QueryState
 from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, text_of, walk
 from kafkalite.sql.window import START_COLUMN
 
@@ -44,7 +44,7 @@ Texts = list[Any]
 _encode: Final = msgspec.json.Encoder().encode
 
 
-class Group(NamedTuple):
+class AggregateGroup(NamedTuple):
     """The state of a group."""
 
     key: bytes
@@ -192,13 +192,17 @@ class Aggregation:
         """Return the key of a group's state."""
         return GROUP + _encode(texts[: self.width])
 
-    def empty(self) -> Group:
+    def empty(self) -> AggregateGroup:
         """Return the only group of a query without GROUP BY, before it has rows."""
-        return Group(b"[]", False, ["0" if "count" in part["function_name"] else None for part in self._partials])
+        return AggregateGroup(
+            b"[]", False, ["0" if "count" in part["function_name"] else None for part in self._partials]
+        )
 
-    def merge(self, state: State, added: Iterable[Sequence[Any]], removed: Iterable[Texts]) -> dict[bytes, Group]:
+    def merge(
+        self, state: QueryState, added: Iterable[Sequence[Any]], removed: Iterable[Texts]
+    ) -> dict[bytes, AggregateGroup]:
         """Return the groups that change when rows are added and removed. The state is not modified."""
-        groups: dict[bytes, Group] = {}
+        groups: dict[bytes, AggregateGroup] = {}
         numbered = list(enumerate(self._partials, self.width))
         sums = [index for index, part in numbered if part["function_name"] not in EXTREMES]
         pairs: list[tuple[Texts, Texts]] = []
@@ -208,7 +212,9 @@ class Aggregation:
             if group_id not in groups:
                 saved = state.get(group_id)
                 groups[group_id] = (
-                    Group(saved[0], saved[1], list(saved[2])) if saved else Group(key, False, list(texts))
+                    AggregateGroup(saved[0], saved[1], list(saved[2]))
+                    if saved
+                    else AggregateGroup(key, False, list(texts))
                 )
                 if not saved:
                     continue
@@ -235,11 +241,11 @@ class Aggregation:
             for index, text in zip(partials, row, strict=True):
                 totals[index] = text
 
-    def has_rows(self, group: Group) -> bool:
+    def has_rows(self, group: AggregateGroup) -> bool:
         """Return whether a group exists. Without GROUP BY, it always does."""
         return not self.width or group.texts[self.width] != "0"
 
-    def load(self, groups: Mapping[bytes, Group]) -> None:
+    def load(self, groups: Mapping[bytes, AggregateGroup]) -> None:
         """Make these groups the content of `GROUPS_TABLE`."""
         texts = pa.array([group.texts for group in groups.values()], TEXTS)
         table = pa.table({"id": pa.array(list(groups), pa.binary()), "texts": texts})

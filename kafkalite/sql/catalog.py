@@ -222,7 +222,7 @@ def _malformed_state(definition: Definition) -> QueryError:
     )
 
 
-class Claim:
+class QueryClaim:
     """The exclusive right to run or change a query. Taking it fences the previous holder, in any process."""
 
     def __init__(self, store: Store, name: str) -> None:
@@ -269,5 +269,5 @@ class Claim:
             self._producer.close()
 
 
-_holders: Final[WeakValueDictionary[tuple[int, str], Claim]] = WeakValueDictionary()
+_holders: Final[WeakValueDictionary[tuple[int, str], QueryClaim]] = WeakValueDictionary()
 """The latest claim of each query on each `Store`, because its producers do not fence each other."""

@@ -7,7 +7,7 @@ from typing import NoReturn
 from kafkalite import Store
 from kafkalite.errors import UnsupportedError
 from kafkalite.model import RowChange
-from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.output import RowOutput
 from kafkalite.sql.pipeline import Pipeline, log
 from kafkalite.sql.plan import Plan, as_literals, current_time
@@ -24,7 +24,7 @@ class StreamingQuery:
     def __init__(self, store: Store, select: Select, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
         database = connect()
         literals = as_literals(parameters)
-        plan = Guard(database)(lambda: Plan(database, store, select, literals, current_time(), handles))
+        plan = Interruptible(database)(lambda: Plan(database, store, select, literals, current_time(), handles))
         self._pipeline = Pipeline(database, plan, RowOutput(), {})
         self._limit = select.limit
         self.may_retract = plan.may_retract

@@ -62,7 +62,7 @@ def type_name(sql_type: str) -> str | None:
         return None
 
 
-class Usage(NamedTuple):
+class ColumnUsage(NamedTuple):
     """What a query refers to."""
 
     names: set[str]
@@ -73,10 +73,10 @@ class Usage(NamedTuple):
     """Whether the query depends on fields that it does not name."""
 
 
-def usage(tree: Node | None, tokens: Iterable[str]) -> Usage:
+def usage(tree: Node | None, tokens: Iterable[str]) -> ColumnUsage:
     """Return what a query refers to. Without a syntax tree, any token may be a column."""
     if tree is None:
-        return Usage({token.strip('"') for token in tokens}, [], has_star=False)
+        return ColumnUsage({token.strip('"') for token in tokens}, [], has_star=False)
     names, tables, aliases, has_star = set[str](), list[str](), set[str](), False
     order_by_all = [part["expression"] for part in _objects(tree) if "null_order" in part]
     for part in _objects(tree):
@@ -89,7 +89,7 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> Usage:
         has_star |= part.get("type") in ("STAR", "PIVOT", "POSITIONAL_REFERENCE") or part.get("ref_type") == "NATURAL"
         has_star |= part.get("type") == "BASE_TABLE" and bool(part["column_name_alias"])
     rows = (part["column_names"] for part in _objects(tree) if part.get("class") == "COLUMN_REF")
-    return Usage(names, tables, has_star or any(len(path) == 1 and fold(path[0]) in aliases for path in rows))
+    return ColumnUsage(names, tables, has_star or any(len(path) == 1 and fold(path[0]) in aliases for path in rows))
 
 
 def _objects(tree: Any) -> Iterator[Node]:

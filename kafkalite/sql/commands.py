@@ -14,9 +14,9 @@ from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import catalog
-from kafkalite.sql.catalog import Catalog, Claim, Definition
+from kafkalite.sql.catalog import Catalog, Definition, QueryClaim
 from kafkalite.sql.columns import declared_types
-from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
 from kafkalite.sql.pipeline import Types
 from kafkalite.sql.plan import Plan, as_literals, current_time
@@ -98,7 +98,7 @@ class Creation:
 
     def _plan_of(self, select: Select, literals: Mapping[str, str], now: str) -> Plan:
         with connect() as database:
-            return Guard(database)(lambda: Plan(database, self._store, select, literals, now, self._handles))
+            return Interruptible(database)(lambda: Plan(database, self._store, select, literals, now, self._handles))
 
     def _check_kind(self) -> None:
         plan, kind = self._plan, self._statement.kind
@@ -129,7 +129,7 @@ class Creation:
             return message
         if name.lower() in before.queries:
             self._checked(before)  # an invalid statement must not disturb the running query
-        with Claim(store, name) as claim:
+        with QueryClaim(store, name) as claim:
             current = Catalog(store)
             if (message := self._unchanged(current)) is not None:
                 return message
@@ -289,7 +289,7 @@ def _existing(store: Store, name: str) -> RawTopic | None:
         return None
 
 
-def _write(store: Store, claim: Claim, records: Mapping[bytes, bytes | None]) -> None:
+def _write(store: Store, claim: QueryClaim, records: Mapping[bytes, bytes | None]) -> None:
     topic = catalog.catalog_topic(store)
     with claim.transaction() as transaction:
         transaction.send_many(topic, list(records.values()), keys=list(records))
@@ -373,7 +373,7 @@ def drop(store: Store, statement: Drop) -> str:
 
 
 def _drop_query(store: Store, name: str) -> bool:
-    with Claim(store, name) as claim:
+    with QueryClaim(store, name) as claim:
         definition = Catalog(store).queries.get(name.lower())
         if definition is None:
             return False

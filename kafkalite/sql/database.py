@@ -34,7 +34,7 @@ def connect() -> duckdb.DuckDBPyConnection:
         database.execute("SET GLOBAL TimeZone = 'UTC'; SET lock_configuration = true")
         return database
 
-    return Guard()(connected)
+    return Interruptible()(connected)
 
 
 def add_table(database: duckdb.DuckDBPyConnection, name: str, table: TopicTable) -> None:
@@ -43,7 +43,7 @@ def add_table(database: duckdb.DuckDBPyConnection, name: str, table: TopicTable)
     database.from_arrow(table).project(", ".join(layout.projection(layout.schema.names))).create_view(name)
 
 
-class Guard:
+class Interruptible:
     """Runs functions that use DuckDB, so that Ctrl-C interrupts them and they raise kafkalite's errors.
 
     DuckDB ignores Ctrl-C. A helper thread therefore makes the call, while the calling thread waits and interrupts it.

@@ -34,12 +34,12 @@ from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
 from kafkalite.sql import catalog
 from kafkalite.sql.aggregation import NULL_TYPE
-from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Claim, Definition, TargetVersion
+from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Definition, QueryClaim, TargetVersion
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
-from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.output import NO_TIMESTAMP, RecordOutput
-from kafkalite.sql.pipeline import Pipeline, Step, Types, log
+from kafkalite.sql.pipeline import Pipeline, PipelineStep, Types, log
 from kafkalite.sql.plan import Plan
 from kafkalite.sql.topics import AnyTopic, RawTopic
 
@@ -65,7 +65,7 @@ class Compiled:
                 "that topic without them: run it in Python, and pass the same handle in topics="
             )
         database = connect()
-        self.plan = plan = Guard(database)(
+        self.plan = plan = Interruptible(database)(
             lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
         )
         self._store_catalog = Catalog(store)
@@ -109,7 +109,7 @@ class Run:
         """Raises `ProducerFencedError` if the definition is no longer current."""
         self._store, self._definition, self._handles = store, definition, handles
         self.counts: Counter[str] = Counter()
-        self._claim = Claim(store, definition.name)
+        self._claim = QueryClaim(store, definition.name)
         self._checkpoint: Checkpoint | None = None
         self._state: RawTopic | None = None
 
@@ -172,7 +172,7 @@ class Run:
             )
         if definition.clears_target and not checkpoint.positions:
             keys = list(catalog.read_latest(store, definition.target))
-            self._process([Step(self._compiled.output.retractions(keys, list))])
+            self._process([PipelineStep(self._compiled.output.retractions(keys, list))])
         if checkpoint.revision != definition.revision:
             self._process(pipeline.refresh(), is_atomic=True)
         self._process(pipeline.steps(waits=False))
@@ -229,7 +229,7 @@ class Run:
         """
         return self._process(self._pipeline.steps())
 
-    def _process(self, steps: Iterable[Step], *, is_atomic: bool = False) -> bool:
+    def _process(self, steps: Iterable[PipelineStep], *, is_atomic: bool = False) -> bool:
         """Commit the steps. Unless `is_atomic`, those before a failing record are committed too."""
         definition, counts = self._definition, Counter[str]()
         records: list[Any] = []
@@ -326,7 +326,8 @@ def _send(transaction: Transaction, topic: RawTopic, records: Sequence[Any]) -> 
     count = topic.partition_count if records else 0
     by_partition: dict[int | None, list[Any]] = {}
     for record in records:
-        by_partition.setdefault(record[4] % count if record[1] is None else None, []).append(record)
+        _, key, _, _, source_partition = record
+        by_partition.setdefault(source_partition % count if key is None else None, []).append(record)
     for partition, part in by_partition.items():
         for is_missing, run in groupby(part, lambda record: record[2] <= NO_TIMESTAMP):
             values, keys, timestamps_ms, headers, _ = zip(*run, strict=True)

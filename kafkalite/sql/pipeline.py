@@ -21,13 +21,13 @@ from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.sql.aggregation import Aggregation, Group
+from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
-from kafkalite.sql.database import Guard
+from kafkalite.sql.database import Interruptible
 from kafkalite.sql.inputs import POSITION, Input, JoinedTable, record_name
 from kafkalite.sql.output import Output, Rows
 from kafkalite.sql.plan import Plan
-from kafkalite.sql.state import GROUP, ROW, State
+from kafkalite.sql.state import GROUP, ROW, QueryState
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.syntax import Node, expression, qualified, text_of, walk
@@ -45,7 +45,7 @@ DATA_ERRORS: Final = (duckdb.DataError, duckdb.InvalidInputException, duckdb.Bin
 """The errors of DuckDB that a record can cause, unlike a lack of memory."""
 
 
-class Step(NamedTuple):
+class PipelineStep(NamedTuple):
     """The outcome of some records, or of closing windows."""
 
     changes: Sequence[Any] = ()
@@ -78,8 +78,8 @@ class Pipeline:
     def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, output: Output, types: Types) -> None:
         """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
         self._database, self._plan, self._output = database, plan, output
-        self._guard = Guard(database)
-        self.stream, self.state = TopicStream(plan.source), State()
+        self._interruptible = Interruptible(database)
+        self.stream, self.state = TopicStream(plan.source), QueryState()
         self.event_time = None if plan.window is None else EventTime(plan.window)
         self.columns: tuple[str, ...] = ()
         self.aggregation: Aggregation | None = None
@@ -101,7 +101,7 @@ class Pipeline:
         """The groups of each open window, by its start."""
         self._query = ""
         self._has_warned = self._has_results = False
-        self._guard(self._prepare)
+        self._interruptible(self._prepare)
 
     @property
     def types(self) -> Types:
@@ -195,9 +195,9 @@ class Pipeline:
         self._has_results = has_results
         self.state.load(saved)
         for group_id in self.state.keys(GROUP) if self.event_time is not None else ():
-            self._index_window(group_id, self.state.get(group_id)[2])
+            self._index_window(group_id, AggregateGroup(*self.state.get(group_id)).texts)
         self.stream.seek(positions)
-        condition = self._guard(self._condition)
+        condition = self._interruptible(self._condition)
         if condition is not None:
             raw, positions = self._plan.source.raw, self.stream.positions
             ends = offset_ranges(raw)
@@ -226,7 +226,7 @@ class Pipeline:
 
     # Processing
 
-    def steps(self, *, waits: bool = True) -> Iterator[Step]:
+    def steps(self, *, waits: bool = True) -> Iterator[PipelineStep]:
         """Process the next chunk if one arrives soon and `waits` is true, and close the windows that are due.
 
         The positions move past the records of a step when the caller asks for the next step.
@@ -240,8 +240,10 @@ class Pipeline:
         poll = self.stream.poll_merged if is_merged else self.stream.poll
         chunk = poll() if waits else None
         if chunk is not None:
-            self._guard(self._update_inputs)
-            for step in self._divided(range(len(chunk.partitions)), lambda indexes: self._of_records(chunk, indexes)):
+            self._interruptible(self._update_inputs)
+            for step in self._bisect_failures(
+                range(len(chunk.partitions)), lambda indexes: self._try_records(chunk, indexes)
+            ):
                 yield step
                 assert step.records is not None
                 self.stream.advance(step.records)
@@ -258,10 +260,12 @@ class Pipeline:
             if self.state.get(group_id) is None:  # a query without GROUP BY has a row even without records
                 yield from self._emit({group_id: aggregation.empty()})
 
-    def refresh(self) -> Iterator[Step]:
+    def refresh(self) -> Iterator[PipelineStep]:
         """Emit the row of every group again, because the select list or HAVING has changed."""
         if self.aggregation is not None and self._plan.is_updating:
-            yield from self._emit({group_id: Group(*self.state.get(group_id)) for group_id in self.state.keys(GROUP)})
+            yield from self._emit(
+                {group_id: AggregateGroup(*self.state.get(group_id)) for group_id in self.state.keys(GROUP)}
+            )
 
     def _update_inputs(self) -> None:
         if self._source.is_provisional:
@@ -290,16 +294,18 @@ class Pipeline:
                     f"{kind}, and with it the results so far: cast it before you use it, as in {quoted(name)}::{kind}"
                 )
 
-    def _divided(self, items: Sequence[T], attempt: Callable[[Sequence[T]], Step]) -> Iterator[Step]:
+    def _bisect_failures(
+        self, items: Sequence[T], attempt: Callable[[Sequence[T]], PipelineStep]
+    ) -> Iterator[PipelineStep]:
         """Yield the step of all items or, if that has an error, the steps of each half."""
-        step = self._guard(lambda: attempt(items))
+        step = self._interruptible(lambda: attempt(items))
         if step.error is None or len(items) == 1:
             yield step
         else:
-            yield from self._divided(items[: len(items) // 2], attempt)
-            yield from self._divided(items[len(items) // 2 :], attempt)
+            yield from self._bisect_failures(items[: len(items) // 2], attempt)
+            yield from self._bisect_failures(items[len(items) // 2 :], attempt)
 
-    def _of_records(self, whole: Chunk, indexes: Sequence[int]) -> Step:
+    def _try_records(self, whole: Chunk, indexes: Sequence[int]) -> PipelineStep:
         chunk = whole if len(indexes) == len(whole.partitions) else whole.pick(indexes)
         types, version = self._source.layout.types(), self._source.layout.version
         try:
@@ -310,9 +316,9 @@ class Pipeline:
             self._source.reset(types)
             self._bind()
         name = record_name(self._plan.source.name, chunk, 0)
-        return Step(records=chunk, error=error if name in str(error) else QueryError(f"{name}: {error}"))
+        return PipelineStep(records=chunk, error=error if name in str(error) else QueryError(f"{name}: {error}"))
 
-    def _apply(self, chunk: Chunk) -> Step:
+    def _apply(self, chunk: Chunk) -> PipelineStep:
         """Process records. If this raises, the state is unchanged."""
         source = self._plan.source
         current = self._latest_rows(chunk) if source.is_compacted else chunk
@@ -341,7 +347,7 @@ class Pipeline:
                 log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
         self._has_results = True
         messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]
-        return Step(changes, chunk, observed.late if observed else 0, messages)
+        return PipelineStep(changes, chunk, observed.late if observed else 0, messages)
 
     # A table as the source
 
@@ -414,7 +420,7 @@ class Pipeline:
 
     # Groups
 
-    def _group_changes(self, groups: Mapping[bytes, Group], *, is_closing: bool = False) -> list[Any]:
+    def _group_changes(self, groups: Mapping[bytes, AggregateGroup], *, is_closing: bool = False) -> list[Any]:
         """Return the changes for the new versions of these groups, and then put them into the state."""
         aggregation, database = self.aggregation, self._database
         assert aggregation is not None
@@ -442,28 +448,28 @@ class Pipeline:
         assert self.aggregation is not None
         self._windows.setdefault(int(texts[self.aggregation.width - 1]), []).append(group_id)
 
-    def _emit(self, groups: Mapping[bytes, Group]) -> Iterator[Step]:
+    def _emit(self, groups: Mapping[bytes, AggregateGroup]) -> Iterator[PipelineStep]:
         """Yield the rows of groups that no record has changed."""
 
-        def attempt(group_ids: Sequence[bytes]) -> Step:
+        def attempt(group_ids: Sequence[bytes]) -> PipelineStep:
             try:
-                return Step(self._group_changes({one: groups[one] for one in group_ids}, is_closing=True))
+                return PipelineStep(self._group_changes({one: groups[one] for one in group_ids}, is_closing=True))
             except (*DATA_ERRORS, QueryError) as cause:
                 key = groups[group_ids[0]].key.decode(errors="backslashreplace")
-                return Step(error=QueryError(f"the row of the group {key}: {self._explained(cause)}"))
+                return PipelineStep(error=QueryError(f"the row of the group {key}: {self._explained(cause)}"))
 
         remaining = iter(groups)
         while group_ids := list(islice(remaining, CHUNK_RECORDS)):
-            yield from self._divided(group_ids, attempt)
+            yield from self._bisect_failures(group_ids, attempt)
 
-    def _close_windows(self, watermark_ms: int) -> Iterator[Step]:
+    def _close_windows(self, watermark_ms: int) -> Iterator[PipelineStep]:
         """Emit the final rows of the windows that the watermark has passed, and free their state."""
         window = self._plan.window
         assert window is not None
         starts = sorted(start for start in self._windows if window.closing_time_ms(start) <= watermark_ms)
         group_ids = [group_id for start in starts for group_id in self._windows.pop(start)]
         if self._plan.select.is_final:
-            yield from self._emit({group_id: Group(*self.state.get(group_id)) for group_id in group_ids})
+            yield from self._emit({group_id: AggregateGroup(*self.state.get(group_id)) for group_id in group_ids})
         for group_id in group_ids:
             self.state.put(group_id, None)
 

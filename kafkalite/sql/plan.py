@@ -15,7 +15,7 @@ import duckdb
 from kafkalite import Store
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.sql.columns import type_name, usage
-from kafkalite.sql.database import Guard, connect
+from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select
 from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, string_literal, walk, with_aliases
 from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics
@@ -107,7 +107,7 @@ def as_literals(parameters: Parameters) -> dict[str, str]:
         )
 
     with connect() as database:
-        return Guard(database)(lambda: {str(name).lower(): literal(value) for name, value in by_name.items()})
+        return Interruptible(database)(lambda: {str(name).lower(): literal(value) for name, value in by_name.items()})
 
 
 class Plan:

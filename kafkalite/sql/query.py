@@ -12,7 +12,7 @@ from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
-from kafkalite.sql.database import Guard, add_table, connect
+from kafkalite.sql.database import Interruptible, add_table, connect
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
 from kafkalite.sql.stored import StoredRecords
@@ -64,7 +64,7 @@ def run(
 class _Source:
     """A topic of a query: its records, its columns, and the table that the query is bound to."""
 
-    def __init__(self, topic: SourceTopic, usage: columns.Usage) -> None:
+    def __init__(self, topic: SourceTopic, usage: columns.ColumnUsage) -> None:
         self.topic = topic
         self._records = StoredRecords(topic)
         self._has_star = usage.has_star
@@ -121,12 +121,12 @@ class StoredQuery:
         self._store, self._query, self._parameters = store, query, parameters
         self._database = connect()
         self._cursor = self._database.cursor()
-        self._guard = Guard(self._database, self._cursor)
+        self._interruptible = Interruptible(self._database, self._cursor)
         self._sources: dict[str, _Source] = {}
         self._relation: Any = None
         self._first_rows: list[Any] | None = None
         try:
-            self._tree = self._guard(self._parse)
+            self._tree = self._interruptible(self._parse)
         except QueryError as error:
             raise with_hint(store, query, error, ()) from error.__cause__
         tokens = [token.text for token in tokenize(query)]
@@ -179,12 +179,12 @@ class StoredQuery:
             return self._database.sql(self._query, params=self._parameters)
 
         while True:
-            self._guard.tables = [source.new_table() for source in self._sources.values()]
+            self._interruptible.tables = [source.new_table() for source in self._sources.values()]
             layouts = {name: source.layout for name, source in self._sources.items()}
             if self._tree is not None:
                 columns.check(self._tree, layouts, self._parameters)
             try:
-                self._relation = self._guard(relation)
+                self._relation = self._interruptible(relation)
             except QueryError as error:
                 self._recover(error)
             else:
@@ -216,7 +216,7 @@ class StoredQuery:
         restarts = 0
         while True:
             try:
-                result = self._guard(call)
+                result = self._interruptible(call)
             except QueryError as error:
                 self._recover(error)
             else:
@@ -247,7 +247,7 @@ class StoredQuery:
         while rows:
             yield from rows
             try:
-                rows = self._guard(lambda: self._cursor.fetchmany(FETCH_ROWS))
+                rows = self._interruptible(lambda: self._cursor.fetchmany(FETCH_ROWS))
             except QueryError as error:
                 raise self._explained(error) from error.__cause__
 

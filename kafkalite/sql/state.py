@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 GROUP: Final = b"g"
-"""The prefix of a group's key. Its value is an `aggregation.Group`."""
+"""The prefix of a group's key. Its value is an `aggregation.AggregateGroup`."""
 ROW: Final = b"r"
 """The prefix of the key of a table's row that is part of the result. Its value is a `pipeline.TableRow`."""
 
@@ -17,7 +17,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder().decode
 
 
-class State:
+class QueryState:
     """Entries by key. A value is a sequence of what msgpack can hold."""
 
     def __init__(self) -> None:

@@ -45,7 +45,7 @@ ALTERNATIVES: Final = {
 """Statements that people know from other systems, and what to use instead."""
 
 
-class Token(NamedTuple):
+class StatementToken(NamedTuple):
     """A token of a query, and its byte offset."""
 
     start: int
@@ -91,7 +91,7 @@ class ShowTables(NamedTuple):
 Statement = Select | Create | Drop | ShowQueries | ShowTables
 
 
-def tokenize(query: str) -> list[Token]:
+def tokenize(query: str) -> list[StatementToken]:
     """Return the tokens of a query, without comments."""
     try:
         data = query.encode()
@@ -100,7 +100,7 @@ def tokenize(query: str) -> list[Token]:
     marks = duckdb.tokenize(query)
     ends = [start for start, _ in marks[1:]] + [len(data)] * bool(marks)
     return [
-        Token(start, data[start:end].decode().strip())
+        StatementToken(start, data[start:end].decode().strip())
         for (start, kind), end in zip(marks, ends, strict=True)
         if kind != duckdb.token_type.comment
     ]

@@ -50,7 +50,7 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
         self._version = layout.version
         self._schema = layout.select(sorted(layout.schema.names, key=lambda name: name != "_offset"))
         self._used = [*filter(layout.column, layout.schema.names)] if find_fields else layout.named
-        self.scans: list[Scan] = []
+        self.scans: list[TableScan] = []
         self.error: Exception | None = None
         """The exception that ended a scan. DuckDB reports only its message."""
 
@@ -67,11 +67,11 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
     def scanner(self, columns: Sequence[str] | None = None, filter: Any = None) -> "_Scanner":  # noqa: A002  (Arrow's)
         """Scan these columns of the rows that satisfy a condition."""
         names = self._schema.names if columns is None else list(columns)
-        scan = Scan(None if filter is None else Condition(filter, self._schema))
+        scan = TableScan(None if filter is None else Condition(filter, self._schema))
         self.scans.append(scan)
         return _Scanner(pa.schema(map(self._schema.field, names)), self._batches(names, scan))
 
-    def _batches(self, names: list[str], scan: "Scan") -> Iterator[pa.RecordBatch]:
+    def _batches(self, names: list[str], scan: "TableScan") -> Iterator[pa.RecordBatch]:
         try:
             for chunk in self._chunks(scan.condition):
                 yield from self._read(chunk, names, scan)
@@ -80,7 +80,7 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
             self.error = error
             raise
 
-    def _read(self, chunk: Chunk, names: list[str], scan: "Scan") -> Iterator[pa.RecordBatch]:
+    def _read(self, chunk: Chunk, names: list[str], scan: "TableScan") -> Iterator[pa.RecordBatch]:
         """Check all records of a chunk, and convert those that satisfy the scan's condition."""
         condition = scan.condition
         first = names if condition is None else [*{*condition.names, *{"_value"}.intersection(names), "_offset"}]
@@ -98,7 +98,7 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
             raise ColumnTypeError(f"the columns of topic {self.layout.topic!r} changed")
         return decoded
 
-    def _report(self, chunk: Chunk, decoded: Decoded, scan: "Scan") -> None:
+    def _report(self, chunk: Chunk, decoded: Decoded, scan: "TableScan") -> None:
         """Count the invalid records and raise for an unreadable one, unless the condition certainly excludes them."""
         problems, condition = decoded.invalid.keys() | decoded.unreadable.keys(), scan.condition
         if condition is not None and set(condition.names) <= METADATA_COLUMNS.keys() - {"_value"}:
@@ -121,7 +121,7 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
 
 
 @dataclass
-class Scan:
+class TableScan:
     """The progress of one scan of a table."""
 
     condition: "Condition | None"

@@ -9,7 +9,7 @@ import kafkalite
 from kafkalite.errors import ConfigError, CorruptRecordError, QueryError
 from kafkalite.formats.tables.registered import Schemas, UnreadableError
 from kafkalite.mirror import Mirror
-from kafkalite.registry.subjects import Subjects
+from kafkalite.registry.subjects import RegistryState
 from kafkalite.sql import QueryRunner
 from tests.conftest import OpenStore
 
@@ -44,7 +44,7 @@ def test_malformed_schema_entry(open_store: OpenStore, caplog: pytest.LogCapture
         key = {"keytype": "SCHEMA", "subject": f"s{number}", "version": 1}
         return json.dumps(key).encode(), json.dumps(key | {"id": number, "schema": '"long"'} | fields).encode()
 
-    store, subjects = open_store(":memory:"), Subjects()
+    store, subjects = open_store(":memory:"), RegistryState()
     records = [(junk, b"{}") for junk in JUNK] + [(entry(9)[0], junk) for junk in JUNK]
     records += [entry(9, id=2**70), entry(9, schema=1), entry(9, references=[1]), entry(9, subject=[])]
     records += [entry(1), entry(2, schema='{"type": "record"}')]

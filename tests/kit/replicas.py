@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import kafkalite
-from kafkalite.replication.member import Member, parse_peers
+from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.secret import Secret
-from kafkalite.replication.status import HostStatus, ask_host, summarize
+from kafkalite.replication.status import HostStatus, request_status, summarize
 from kafkalite.system import disk
 from tests.kit.cluster import free_ports
 
@@ -52,12 +52,12 @@ class Replicas:
                 stdout=log, stderr=log, env=os.environ | {"PYTHONPATH": str(self.source)}, start_new_session=True,
             )  # fmt: skip
 
-    def members(self) -> dict[str, Member]:
+    def members(self) -> dict[str, ClusterMember]:
         return parse_peers(self.peers, None if self.secret is None else Secret(self.secret))
 
     def status(self) -> list[HostStatus]:
         """The rows of `kafkalite cluster status`."""
-        return summarize({name: ask_host(member) for name, member in self.members().items()})
+        return summarize({name: request_status(member) for name, member in self.members().items()})
 
     def signal(self, name: str, number: int) -> None:
         self._running[name].send_signal(number)

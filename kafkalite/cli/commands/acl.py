@@ -87,12 +87,12 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
         known = {one.principal for one in (*opened.admin.acls(), *wanted)}
         opened.admin.add_acls(*wanted)  # last, because it may revoke this user's own access
         others = [name for name in users if f"User:{name}" not in known]
-    output.note(f"{output.plural(len(wanted), 'ACL')} added")
+    output.print_message(f"{output.plural(len(wanted), 'ACL')} added")
     if user not in (*users, "*", "ANONYMOUS"):
-        output.note(f"there is no user {user} yet: `kafkalite user add` adds one")
+        output.print_message(f"there is no user {user} yet: `kafkalite user add` adds one")
     if is_first:
         without = f"; no ACL names {', '.join(others)}" if others and "User:*" not in known else ""
-        output.note(f"from now on, users may do only what ACLs allow{without}")
+        output.print_message(f"from now on, users may do only what ACLs allow{without}")
 
 
 @acl.command("list", epilog=examples("kafkalite acl list shop.klite", "kafkalite acl list shop.klite --json"))
@@ -119,9 +119,9 @@ def list_(store: str, *, as_json: bool) -> None:
         ]
         output.print_table(["USER", "PERMISSION", "OPERATION", "RESOURCE", "NAME", "HOST"], rows)
     elif is_limited is None:
-        output.note("there are no ACLs")
+        output.print_message("there are no ACLs")
     else:
-        output.note(f"there are no ACLs: {NOTHING if is_limited else 'every user may do everything'}")
+        output.print_message(f"there are no ACLs: {NOTHING if is_limited else 'every user may do everything'}")
 
 
 @acl.command(
@@ -151,9 +151,9 @@ def delete(store: str, user: str, operations: Sequence[str], host: str | None, *
             raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{bans}")
         is_last = len(found) == len(opened.admin.acls()) and _is_restricted(opened)
         opened.admin.delete_acls(*found)
-    output.note(f"{output.plural(len(found), 'ACL')} deleted{bans}")
+    output.print_message(f"{output.plural(len(found), 'ACL')} deleted{bans}")
     if is_last:
-        output.note(f"without any ACL, {NOTHING}")
+        output.print_message(f"without any ACL, {NOTHING}")
 
 
 @acl.command(epilog=examples("kafkalite acl clear shop.klite"))
@@ -162,7 +162,7 @@ def clear(store: str) -> None:
     """Delete all ACLs, and let every user do everything again."""
     with open_store(store, write=True) as opened:
         opened.admin.clear_acls()
-    output.note("every user may do everything")
+    output.print_message("every user may do everything")
 
 
 def _is_restricted(opened: Store) -> bool | None:

@@ -13,8 +13,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.backup_options import MakeUploader, last_upload_failed, uploader_for, uploader_options
 from kafkalite.cli.options import json_option, open_store, store_argument
-from kafkalite.cli.output import note, print_facts, print_json, size
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_json, print_message, size
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.cli.service import ServiceCommand, showing_log
 from kafkalite.system import signals
 
@@ -51,20 +51,20 @@ def backup(
             raise click.UsageError("--check needs a path: to verify the backup at a URL, run `kafkalite restore`")
         _upload(store, uploader_for(target, upload_settings), follow=follow)
         if not follow:
-            (print_json if as_json else print_facts)({"uploaded": target})
+            (print_json if as_json else print_fields)({"uploaded": target})
         return
     source_of = get_current_context().get_parameter_source  # a configuration file's settings are for its URL
     if any(source_of(name) is ParameterSource.COMMANDLINE for name in ("follow", *upload_settings)):
         raise click.UsageError("--follow and its settings need a URL as TARGET, such as file:///mnt/backups/shop")
-    with open_store(store) as opened, advancing(f"copying {store}", "bytes") as on_progress:
+    with open_store(store) as opened, progress_callback(f"copying {store}", "bytes") as on_progress:
         made = opened.backup(target, progress=on_progress)
     records = _checked(target) if is_checked else None
     if as_json:
-        facts: dict[str, object] = {"path": str(made.path), "segments": made.segments, "bytes": made.bytes}
-        print_json(facts if records is None else facts | {"checked_records": records})
+        fields: dict[str, object] = {"path": str(made.path), "segments": made.segments, "bytes": made.bytes}
+        print_json(fields if records is None else fields | {"checked_records": records})
         return
     shown: dict[str, object] = {"backup": made.path, "segments": made.segments, "journal": size(made.bytes)}
-    print_facts(shown if records is None else shown | {"check": f"ok, {records:,} records"})
+    print_fields(shown if records is None else shown | {"check": f"ok, {records:,} records"})
 
 
 def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
@@ -81,7 +81,7 @@ def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
             return
         signals.terminate_like_ctrl_c()
         with uploader, contextlib.suppress(KeyboardInterrupt):
-            note(f"{store} is backed up continuously; press Ctrl-C to stop")
+            print_message(f"{store} is backed up continuously; press Ctrl-C to stop")
             while uploader.error is None:
                 sleep(signals.WAIT_SECONDS)
         if not uploader.close():

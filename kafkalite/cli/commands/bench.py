@@ -5,7 +5,7 @@
     consume   reading back; latency of a batch
 
 Values are random bytes, generated before the clock starts. At most 10,000 latencies are measured, evenly spread, so
-that measuring does not lower the rate. Without --store, a temporary store in the system's temporary directory is used.
+that measuring does not lower the rate. Without a store, a temporary store in the system's temporary directory is used.
 That directory may be in memory, where a flush costs nothing, so the output names it.
 """
 
@@ -159,7 +159,7 @@ def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Lo
     latencies = array("d")
     values = load.values()
     every = -(-load.num_records // MAX_LATENCIES)
-    with _watched("sending", load.num_records) as watch, store.producer(config=settings) as producer:
+    with _progress_bar("sending", load.num_records) as watch, store.producer(config=settings) as producer:
         started = perf_counter()
         for number in range(load.num_records):
             delivery = producer.send(topic, values[number % len(values)])
@@ -200,7 +200,7 @@ def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> N
 def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Result:
     latencies = array("d")
     values = load.values()
-    with _watched("appending", load.num_records) as watch:
+    with _progress_bar("appending", load.num_records) as watch:
         started = perf_counter()
         for first in range(0, load.num_records, batch):
             chosen = [values[n % len(values)] for n in range(first, min(first + batch, load.num_records))]
@@ -233,7 +233,7 @@ def consume(*, as_json: bool, **options: Any) -> None:
 
 def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) -> None:
     values = load.values()
-    with _watched("writing", load.num_records) as watch, store.producer() as producer:
+    with _progress_bar("writing", load.num_records) as watch, store.producer() as producer:
 
         def watched() -> Iterator[bytes]:
             for number in range(load.num_records):
@@ -247,7 +247,7 @@ def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) 
 def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
     latencies = array("d")
     records = size = 0
-    with _watched("reading", expected) as watch:
+    with _progress_bar("reading", expected) as watch:
         started = before = perf_counter()
         for batch in topic.batches():
             records += len(batch)
@@ -274,7 +274,7 @@ def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite
 
 
 @contextmanager
-def _watched(what: str, total: int) -> Iterator[Callable[[int], None]]:
+def _progress_bar(what: str, total: int) -> Iterator[Callable[[int], None]]:
     """Show a progress bar. The block reports the total done so far."""
     with output.progress(what, total) as advance:
         reached = 0
@@ -295,4 +295,4 @@ def _report(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:
         output.print_json({**result.members(), "durability": durability, "store": store.location})
         return
     click.echo(str(result))
-    output.note(f"durability {durability or 'unknown'}, store {store.location}, latency of {result.what}")
+    output.print_message(f"durability {durability or 'unknown'}, store {store.location}, latency of {result.what}")

@@ -10,8 +10,8 @@ import kafkalite
 from kafkalite.cli.app import FAILED, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_heading, print_json, print_message, print_table, size
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.storage.repair.check import Report
 
@@ -28,17 +28,17 @@ def check(store: str, *, as_json: bool) -> None:
     Other processes may keep using the store. A store that cannot be opened is read as far as possible, and the output
     says what `repair` would do. Nothing is changed. Exit status 0: no damage; 1: damage.
     """
-    with advancing(f"reading {store}", "bytes") as on_progress:
+    with progress_callback(f"reading {store}", "bytes") as on_progress:
         report = kafkalite.check(store, progress=on_progress)
     if as_json:
-        print_json(facts(store, report))
+        print_json(report_as_json(store, report))
     else:
         _print(store, report)
     if not report.ok:
         sys.exit(FAILED)
 
 
-def facts(store: str, report: Report) -> dict[str, Any]:
+def report_as_json(store: str, report: Report) -> dict[str, Any]:
     """Convert a report to a JSON object."""
     return {
         "store": str(Path(store).absolute()),
@@ -52,12 +52,12 @@ def facts(store: str, report: Report) -> dict[str, Any]:
         "topics": report.topics,
         "logs": report.logs,
         "problems": report.problems,
-        "lost": [lost_fact(one) for one in report.lost],
+        "lost": [lost_as_json(one) for one in report.lost],
         "notes": report.notes,
     }
 
 
-def lost_fact(one: Any) -> dict[str, Any]:
+def lost_as_json(one: Any) -> dict[str, Any]:
     """Convert a range of lost offsets to a JSON object."""
     topic = INTERNAL_TOPICS[one.log_id] if one.log_id < len(INTERNAL_TOPICS) else one.topic
     return {
@@ -70,12 +70,12 @@ def print_lost(heading: str, lost: Any) -> None:
     """Print a table of lost offsets under a heading, if there are any."""
     if lost:
         print_heading(heading)
-        rows = [tuple(str(value) if value is not None else "-" for value in lost_fact(one).values()) for one in lost]
+        rows = [tuple(str(value) if value is not None else "-" for value in lost_as_json(one).values()) for one in lost]
         print_table(LOST_COLUMNS, rows, right=NUMBERS)
 
 
 def _print(store: str, report: Report) -> None:
-    print_facts(
+    print_fields(
         {
             "store": store,
             "result": "ok" if report.ok else f"{len(report.problems)} problems",
@@ -94,6 +94,6 @@ def _print(store: str, report: Report) -> None:
             click.echo(problem)
     print_lost("Lost in an earlier repair", report.lost)
     for line in report.notes:
-        note(line)
+        print_message(line)
     if report.cannot_open:
-        note(f"kafkalite repair --dry-run {store}  shows what a repair would keep and lose")
+        print_message(f"kafkalite repair --dry-run {store}  shows what a repair would keep and lose")

@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import FAILED, LazyGroup, examples
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
-from kafkalite.cli.commands.serve import Access, start_registry
+from kafkalite.cli.commands.serve import SecurityOptions, start_registry
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
 from kafkalite.replication.etcd import existing_etcd
@@ -23,7 +23,7 @@ from kafkalite.replication.member import parse_peers
 from kafkalite.replication.recovery import recover as recover_cluster
 from kafkalite.replication.replacing import replace_host
 from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import ask, summarize
+from kafkalite.replication.status import request_cluster_status, summarize
 from kafkalite.system import disk
 
 RETRY_SECONDS = 0.5
@@ -106,13 +106,13 @@ def run(
     store needs a user before the first start (`kafkalite user add`).
     """
     disk.raise_open_file_limit()
-    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, alongside=backup)
+    host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, make_uploader=backup)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
     tls = None if secret is None else secret.for_clients
     port = monitoring(host.members[name].host, http_port, tls, host.state, settings)
     get_current_context().with_resource(port)
-    output.note(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
+    output.print_message(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
         _run(host)
         return
@@ -121,12 +121,12 @@ def run(
     if certificate is not None:
         protocol = "SASL_SSL" if "sasl.username" in config else "SSL"
         config = {"security.protocol": protocol, "ssl.ca.location": certificate} | config
-    access = Access(tls_cert=certificate, tls_key=None, insecure=insecure)
+    access = SecurityOptions(tls_cert=certificate, tls_key=None, insecure=insecure)
 
     def start(stack: contextlib.ExitStack) -> None:
         opened = stack.enter_context(kafkalite.connect(url, config=config))
         registry = start_registry(opened, host.members[name].host, registry_port, access, settings)
-        output.note(f"the schema registry is at {stack.enter_context(registry).url}")
+        output.print_message(f"the schema registry is at {stack.enter_context(registry).url}")
 
     _run_with_registry(host, start)
 
@@ -149,7 +149,7 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
                     start(stack)
                 except Exception as error:  # noqa: BLE001  (the main thread raises it)
                     if isinstance(error, kafkalite.KafkaliteError) and error.retriable:
-                        output.note(f"the schema registry is waiting for the hosts: {error}")
+                        output.print_message(f"the schema registry is waiting for the hosts: {error}")
                         continue
                     errors.append(error)
                     host.stop()
@@ -180,7 +180,7 @@ def secret(file: str, *, peers: str, source: str | None) -> None:
     """
     hosts = [member.host for member in parse_peers(peers).values()]
     certificate = make_secret(file, hosts, None if source is None else Secret(source))
-    output.note(f"{file} is for the hosts, and {certificate} for Kafka clients")
+    output.print_message(f"{file} is for the hosts, and {certificate} for Kafka clients")
 
 
 @cluster.command(epilog=examples("kafkalite cluster status 10.0.0.1 --secret cluster.pem"))
@@ -192,14 +192,14 @@ def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
 
     Exit status 0: a host leads, and all are in sync and have no problem. 1: the cluster is degraded.
     """
-    rows = summarize(ask(address, secret))
+    rows = summarize(request_cluster_status(address, secret))
     if as_json:
         for row in rows:
             output.print_json(row._asdict())
     else:
         output.print_table(["host", "role", "in sync", "epoch", "published", "version", "problem"], rows)
     if degraded := [row.host for row in rows if row.problem]:
-        output.note(f"the cluster is degraded: check {', '.join(degraded)}")
+        output.print_message(f"the cluster is degraded: check {', '.join(degraded)}")
         sys.exit(FAILED)
 
 
@@ -220,7 +220,7 @@ def replace(name: str, *, peers: str, secret: Secret | None, etcd: tuple[str, ..
     others = sorted(members.values(), key=lambda member: member.name == name)
     with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(others)) as client:
         replace_host(members, name, client, is_own_etcd=not etcd)
-    output.note(f"host {name} is now at {members[name].bootstrap}: start it there, with an empty directory")
+    output.print_message(f"host {name} is now at {members[name].bootstrap}: start it there, with an empty directory")
 
 
 @cluster.command(epilog=examples(f"kafkalite cluster recover --peers {PEERS} --secret cluster.pem"))
@@ -238,4 +238,4 @@ def recover(*, peers: str, secret: Secret | None, etcd: tuple[str, ...], force: 
     members = parse_peers(peers, secret)
     with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(list(members.values()))) as client:
         name = recover_cluster(members, client, force=force)
-    output.note(f"{name} has all acknowledged records, and takes over" if not force else f"{name} takes over")
+    output.print_message(f"{name} has all acknowledged records, and takes over" if not force else f"{name} takes over")

@@ -5,8 +5,8 @@ import rich_click as click
 from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_argument
-from kafkalite.cli.output import note, print_facts, print_json, size
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_json, print_message, size
+from kafkalite.cli.progress_bar import progress_callback
 
 
 @click.command(cls=StoreCommand, epilog=examples("kafkalite compact shop.klite"))
@@ -18,14 +18,14 @@ def compact(store: str, *, as_json: bool) -> None:
     Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
     Applications that use such topics also do this periodically. Other processes may keep using the store.
     """
-    with open_store(store, write=True) as opened, advancing(f"compacting {store}", "items") as on_progress:
+    with open_store(store, write=True) as opened, progress_callback(f"compacting {store}", "items") as on_progress:
         done = opened.compact(progress=on_progress)
     if as_json:
         print_json(done._asdict())
     else:
         found = {"expired": f"{done.expired:,} records", "superseded": f"{done.superseded:,} records"}
-        print_facts(found | {"freed": size(done.freed_bytes)})
+        print_fields(found | {"freed": size(done.freed_bytes)})
         for problem in done.problems:
-            note(problem)
+            print_message(problem)
     if done.problems:
         fail()

@@ -42,7 +42,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         raise CommandFailedError(missing_extra("the console", "console", error)) from error
 
     def announce(address: str) -> None:
-        output.note(f"{store} is shown at {address}\nPress Ctrl-C to stop")
+        output.print_message(f"{store} is shown at {address}\nPress Ctrl-C to stop")
         if not no_browser:
             _open(address, Path(private))
 
@@ -51,7 +51,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         try:
             serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)
         except KeyboardInterrupt:
-            output.note("stopped")
+            output.print_message("stopped")
 
 
 def _open(address: str, private: Path) -> None:

@@ -153,11 +153,11 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[st
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
-        **output.plain("key", record.key),
-        **output.plain("value", record.value),
+        **output.json_member("key", record.key),
+        **output.json_member("value", record.value),
     }
     if record.headers:
-        members["headers"] = [{"key": name, **output.plain("value", value)} for name, value in record.headers]
+        members["headers"] = [{"key": name, **output.json_member("value", value)} for name, value in record.headers]
     line = json.dumps(members, ensure_ascii=False).encode()
     if decoded:  # inserted as text, so that numbers keep all of their digits
         line = line[:-1] + b"".join(b', "%s_decoded": %s' % (part.encode(), decoded[part]) for part in decoded) + b"}"
@@ -176,7 +176,7 @@ def _render(
     return b"".join([show(record._replace(**decoder.decode(record)), number) for number, record in numbered])
 
 
-class Scan(NamedTuple):
+class ReadRange(NamedTuple):
     """A range of a topic, a partition or a key to read. Without an end, it is followed."""
 
     topic: kafkalite.Topic[bytes, bytes | None]
@@ -199,7 +199,7 @@ def _scans(
     key: bytes | None,
     *,
     follow: bool,
-) -> Iterator[Scan]:
+) -> Iterator[ReadRange]:
     """Yield the scans in order. If a position is a time, each requested partition gets its own scan."""
     for name in dict.fromkeys(names):
         topic = get_topic(opened, name)
@@ -217,9 +217,9 @@ def _scans(
         )  # a mapping would exclude partitions added later
         finish = None if follow else "end" if until is None else until.resolve(topic, bounds)
         if partitions and not isinstance(begin, dict):
-            yield from (Scan(topic, number, begin, _part(finish, number), key) for number in wanted)
+            yield from (ReadRange(topic, number, begin, _part(finish, number), key) for number in wanted)
         else:
-            yield Scan(topic, None, begin, finish, key)
+            yield ReadRange(topic, None, begin, finish, key)
 
 
 def _latest(opened: kafkalite.Store, names: Sequence[str], key: bytes | None) -> Iterator[Sequence[RawRecord]]:
@@ -234,7 +234,7 @@ def _part(finish: Any, partition: int) -> Any:
     return finish[partition] if isinstance(finish, dict) else finish
 
 
-def _all(scans: Sequence[Scan], *, follow: bool) -> Iterator[Batch]:
+def _all(scans: Sequence[ReadRange], *, follow: bool) -> Iterator[Batch]:
     """Return the batches of each scan in turn. Several scans are followed concurrently, one per thread."""
     if not follow or len(scans) == 1:
         return chain.from_iterable(scan.batches() for scan in scans)
@@ -244,7 +244,7 @@ def _all(scans: Sequence[Scan], *, follow: bool) -> Iterator[Batch]:
     return _arriving(arrived)
 
 
-def _follow(scan: Scan, arrived: "Queue[Batch | BaseException]") -> None:
+def _follow(scan: ReadRange, arrived: "Queue[Batch | BaseException]") -> None:
     try:
         for batch in scan.batches():
             arrived.put(batch)

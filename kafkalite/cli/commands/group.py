@@ -54,13 +54,13 @@ def list_(store: str, *, as_json: bool) -> None:
         found = opened.admin.groups()
     if as_json:
         for one in found:
-            facts = {"group": one.group_id, "type": one.type, "state": one.state}
-            output.print_json(facts | {"members": len(one.members), "lag": one.lag})
+            fields = {"group": one.group_id, "type": one.type, "state": one.state}
+            output.print_json(fields | {"members": len(one.members), "lag": one.lag})
     elif found or not output.is_terminal():
         rows = [(one.group_id, one.type, one.state, len(one.members), one.lag) for one in found]
         output.print_table(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"], rows, right=["MEMBERS", "LAG"])
     else:
-        output.note("there are no groups")
+        output.print_message("there are no groups")
 
 
 @group.command(
@@ -118,8 +118,8 @@ def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
 
 
 def _print(found: kafkalite.GroupInfo) -> None:
-    facts = {"group": found.group_id, "type": found.type, "state": found.state, "epoch": found.epoch, "lag": found.lag}
-    output.print_facts(facts | ({"assignor": found.assignor} if found.assignor else {}))
+    fields = {"group": found.group_id, "type": found.type, "state": found.state, "epoch": found.epoch, "lag": found.lag}
+    output.print_fields(fields | ({"assignor": found.assignor} if found.assignor else {}))
     if found.members:
         output.print_heading("members")
         rows = [
@@ -231,9 +231,9 @@ def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[s
     if as_json:
         output.print_json({"group": name, "settings": found})
     elif found:
-        output.print_facts({setting.replace("_", "."): as_text(value) for setting, value in found.items()})
+        output.print_fields({setting.replace("_", "."): as_text(value) for setting, value in found.items()})
     else:
-        output.note(f"all settings of group {name!r} have their defaults")
+        output.print_message(f"all settings of group {name!r} have their defaults")
 
 
 @group.command(

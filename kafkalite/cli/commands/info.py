@@ -49,7 +49,7 @@ def info(store: str, *, as_json: bool) -> None:
     holders = disk.processes_with(journal.place.file)  # this process is not among them: it has closed the file
     with open_store(store) as opened, open_journal(store) as journal:
         partitions = counts.partitions_of(opened, opened.topics())
-        found = _facts(opened, journal, _positions(opened), partitions)
+        found = _fields(opened, journal, _positions(opened), partitions)
         open_by = [{"pid": pid, "command": command} for pid, command in holders] if disk.LISTS_PROCESSES else None
         found |= {"state": state, "open_by": open_by}
         if as_json:
@@ -71,11 +71,11 @@ def _show_remote(store: str, *, as_json: bool) -> None:
         found = {"store": store, "cluster_id": cluster_id, "settings": settings, "stats": stats and stats.as_dict()}
         output.print_json(found | {"topics": counts.topics_as_json(topics)})
         return
-    facts = {"store": store, "cluster id": cluster_id} | (_settings(settings) if settings else {})
+    fields = {"store": store, "cluster id": cluster_id} | (_settings(settings) if settings else {})
     if stats is not None and stats.journal_bytes is not None:
-        facts["disk"] = f"journal {output.size(stats.journal_bytes)}, index {output.size(stats.index_bytes)}"
-        facts["journal"] = f"{output.plural(stats.segments, 'segment')}, era {stats.era}"
-    output.print_facts(facts | {"holds": _contents(partitions)})
+        fields["disk"] = f"journal {output.size(stats.journal_bytes)}, index {output.size(stats.index_bytes)}"
+        fields["journal"] = f"{output.plural(stats.segments, 'segment')}, era {stats.era}"
+    output.print_fields(fields | {"holds": _contents(partitions)})
     _print_topics(partitions)
 
 
@@ -87,7 +87,7 @@ def _positions(opened: kafkalite.Store) -> Positions:
         engine.close()
 
 
-def _facts(
+def _fields(
     opened: kafkalite.Store, journal: OpenJournal, positions: Positions, partitions: Partitions
 ) -> dict[str, Any]:
     place = journal.place
@@ -142,11 +142,11 @@ def _print(found: dict[str, Any], partitions: Partitions) -> None:
     settings, where = found["settings"], found["positions"]
     sizes = found["disk_bytes"]
     created = found["created_ms"]
-    facts = {
+    fields = {
         "store": found["store"],
         "layout": f"{found['layout']}, format {found['format']}",
         "id": found["store_id"],
-        "created": output.moment(created) if created is not None else None,
+        "created": output.format_timestamp(created) if created is not None else None,
         "state": "in use" if found["open_by"] else STATES.get(found["state"], found["state"]),
         **_settings(settings),
         "disk": f"{output.size(sum(sizes.values()))} ({', '.join(f'{k} {output.size(v)}' for k, v in sizes.items())})",
@@ -155,7 +155,7 @@ def _print(found: dict[str, Any], partitions: Partitions) -> None:
         "unflushed": _unflushed(where),
         "open by": _names(found["open_by"]),
     }
-    output.print_facts(facts)
+    output.print_fields(fields)
     _print_topics(partitions)
 
 

@@ -11,7 +11,7 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
-from kafkalite.cli.journal_walk import Damage, Logs, OpenJournal, open_journal
+from kafkalite.cli.journal_walk import JournalDamage, LogNames, OpenJournal, open_journal
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch
@@ -57,12 +57,12 @@ def dump(
     end.
     """
     with open_journal(store) as opened:
-        logs = Logs()
+        logs = LogNames()
         shown = damaged = 0
         if not as_json:
             click.echo(_line([name for name, _ in COLUMNS]))
         for found in opened.walk(segments):
-            if isinstance(found, Damage):
+            if isinstance(found, JournalDamage):
                 show_error(CommandFailedError(str(found)))
                 damaged += 1
                 continue
@@ -77,7 +77,7 @@ def dump(
         fail()
 
 
-def _show(found: Frame, logs: Logs, *, records: bool, as_json: bool) -> None:
+def _show(found: Frame, logs: LogNames, *, records: bool, as_json: bool) -> None:
     if as_json:
         output.print_json(_members(found, logs, records=records))
         return
@@ -106,7 +106,7 @@ def kind_of(found: Frame) -> str:
     return kind + (" moved" if found.flags & frame.RELOCATED else "")
 
 
-def _cells(found: Frame, logs: Logs) -> list[str]:
+def _cells(found: Frame, logs: LogNames) -> list[str]:
     if not found.length:
         return [place(found.position), kind_of(found), "", "", "", "0", "", "", f"{found.chain:016x}"]
     envelope = parse(found.batch)
@@ -117,7 +117,7 @@ def _cells(found: Frame, logs: Logs) -> list[str]:
         f"{envelope.base_offset}-{envelope.last_offset}",
         str(envelope.count),
         str(found.length),
-        output.moment(envelope.max_timestamp),
+        output.format_timestamp(envelope.max_timestamp),
         codec_of(envelope),
         f"{found.chain:016x}",
     ]
@@ -128,7 +128,7 @@ def codec_of(envelope: Envelope) -> str:
     return CODEC_NAMES.get(envelope.codec, str(envelope.codec))
 
 
-def _members(found: Frame, logs: Logs, *, records: bool) -> dict[str, Any]:
+def _members(found: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
     members: dict[str, Any] = {
         "segment": segment.number_of(found.position),
         "byte": segment.byte_of(found.position),
@@ -146,7 +146,12 @@ def _members(found: Frame, logs: Logs, *, records: bool) -> dict[str, Any]:
         members |= {"last_offset": envelope.last_offset, **envelope._asdict()}
     if records and found.length:
         members["records"] = [
-            {"offset": offset, "timestamp_ms": stamp, **output.plain("key", key), **output.plain("value", value)}
+            {
+                "offset": offset,
+                "timestamp_ms": stamp,
+                **output.json_member("key", key),
+                **output.json_member("value", value),
+            }
             for offset, stamp, key, value in _rows(found)
         ]
     return members
@@ -163,7 +168,7 @@ def _rows(found: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]
 
 def _show_records(found: Frame) -> None:
     for offset, stamp, key, value in _rows(found):
-        click.echo(f"  | offset {offset}  {output.moment(stamp)}  key {_shown(key)}  value {_shown(value)}")
+        click.echo(f"  | offset {offset}  {output.format_timestamp(stamp)}  key {_shown(key)}  value {_shown(value)}")
 
 
 def _shown(data: bytes | None) -> str:
@@ -184,7 +189,7 @@ def verify(store: str, *, as_json: bool) -> None:
         with output.progress("verifying", opened.size, "bytes") as advance:
             for found in opened.walk():
                 advance(found.end - found.position)
-                if isinstance(found, Damage):
+                if isinstance(found, JournalDamage):
                     damages.append(str(found))
                 else:
                     damages += _count(found, counts)

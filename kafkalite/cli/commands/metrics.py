@@ -48,7 +48,7 @@ def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: 
         except OSError as error:
             raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --port") from error
         try:
-            output.note(f"{server.url}/metrics")
+            output.print_message(f"{server.url}/metrics")
             while True:
                 sleep(SLEEP_SECONDS)
         finally:

@@ -79,7 +79,7 @@ def mirror(
         )  # fmt: skip
         with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):
             running.run(until="end" if once else None)
-    output.note(f"{output.plural(last.records, 'record')} copied to {target}")
+    output.print_message(f"{output.plural(last.records, 'record')} copied to {target}")
 
 
 @contextlib.contextmanager

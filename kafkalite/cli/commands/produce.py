@@ -27,7 +27,7 @@ from kafkalite.cli.options import (
     settings_option,
     store_or_url_argument,
 )
-from kafkalite.cli.position import span_ms
+from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.errors import ClosedError
 from kafkalite.system import streams
@@ -101,7 +101,7 @@ def produce(
     try:
         read, end = _reader(template, key_delimiter, is_json=is_json)
         common = Line(key=None if key is None else key.encode(), headers=tuple(map(header, headers)))
-        seconds = None if delay is None else span_ms(delay) / 1000
+        seconds = None if delay is None else duration_ms(delay) / 1000
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     if compression:
@@ -115,11 +115,11 @@ def produce(
         with opened.producer(config=settings) as producer:
             sender = _Sender(producer, topic, common._replace(partition=partition), read, seconds, nulls=nulls)
             if not files and not quiet and sys.stdin.isatty():
-                output.note(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
+                output.print_message(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
             for name in files or [STANDARD_INPUT]:
                 sender.send_all(name, end)
         if not quiet:
-            output.note(sender.summary(perf_counter() - started))
+            output.print_message(sender.summary(perf_counter() - started))
     if sender.failed:
         fail()
 
@@ -164,7 +164,7 @@ class _Sender:
         with click.open_file(name, "rb") as stream:
             total = None if name == STANDARD_INPUT else Path(name).stat().st_size
             shown = "standard input" if name == STANDARD_INPUT else name
-            with _watched(stream, shown, total) as advance:
+            with _progress_bar(stream, shown, total) as advance:
                 for number, line in enumerate(pieces(cast("BufferedIOBase", stream), end), start=1):
                     self._send(line, shown, number)
                     advance(len(line) + len(end))
@@ -201,11 +201,11 @@ class _Sender:
         """Return a human-readable summary."""
         rate = output.count(round(self.sent / max(seconds, 1e-9)))
         text = f"{output.plural(self.sent, 'record')} ({output.size(self.bytes)}) to {self._topic}"
-        text += f" in {output.span(seconds)}, {rate} records/s"
+        text += f" in {output.format_duration(seconds)}, {rate} records/s"
         return text + (f"; {output.plural(self.failed, 'line')} failed" if self.failed else "")
 
 
-def _watched(stream: IO[Any], name: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
+def _progress_bar(stream: IO[Any], name: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
     """Return a progress bar, unless the input is typed."""
     return nullcontext(lambda _: None) if stream.isatty() else output.progress(name, total, "bytes")
 

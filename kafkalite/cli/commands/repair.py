@@ -7,10 +7,10 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli.app import FAILED, examples
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.commands.check import lost_fact, print_lost
+from kafkalite.cli.commands.check import lost_as_json, print_lost
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import note, print_facts, print_heading, print_json, print_table, size
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_heading, print_json, print_message, print_table, size
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.storage.repair.repair import RepairReport
 
 OUTCOMES = {
@@ -36,17 +36,17 @@ def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
     The original is kept next to it, as STORE.damaged-1. The output lists what is lost: topic, partition, offsets,
     bytes. An undamaged store is not changed.
     """
-    with advancing(f"reading {store}", "bytes") as on_progress:
+    with progress_callback(f"reading {store}", "bytes") as on_progress:
         report = kafkalite.repair(store, dry_run=dry_run, progress=on_progress)
     if as_json:
-        print_json(_facts(report))
+        print_json(_fields(report))
     else:
         _print(report)
     if dry_run and not report.ok:
         sys.exit(FAILED)
 
 
-def _facts(report: RepairReport) -> dict[str, object]:
+def _fields(report: RepairReport) -> dict[str, object]:
     return {
         "store": str(report.path),
         "outcome": report.outcome,
@@ -60,9 +60,9 @@ def _facts(report: RepairReport) -> dict[str, object]:
         "is_exact": report.is_exact,
         "problems": report.problems,
         "damages": [one._asdict() for one in report.damages],
-        "lost": [lost_fact(one) for one in report.lost],
+        "lost": [lost_as_json(one) for one in report.lost],
         "torn": [
-            {"position": one.position, "is_certain": one.is_certain, "kept": [lost_fact(kept) for kept in one.kept]}
+            {"position": one.position, "is_certain": one.is_certain, "kept": [lost_as_json(kept) for kept in one.kept]}
             for one in report.torn
         ],
         "recovered": report.recovered,
@@ -80,7 +80,7 @@ def _print(report: RepairReport) -> None:
     }
     if report.kept is not None:
         shown["original"] = report.kept
-    print_facts(shown)
+    print_fields(shown)
     if report.problems:
         print_heading("Why")
         for line in report.problems:
@@ -95,4 +95,4 @@ def _print(report: RepairReport) -> None:
         for torn in report.torn:
             click.echo(str(torn))
     for line in report.warnings():
-        note(line)
+        print_message(line)

@@ -13,7 +13,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
 
 
-class Filter(NamedTuple):
+class DeadLetterFilter(NamedTuple):
     """The conditions that a letter must meet. Each lists alternatives, and an empty one matches every letter."""
 
     topics: Sequence[str]
@@ -69,7 +69,7 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
     Each record is resent once: the consumer group `resend-TOPIC` tracks the progress. Records that a filter skips are
     listed in the topic `TOPIC.skipped`, and a later run can resend them.
     """
-    wanted = Filter(**conditions)
+    wanted = DeadLetterFilter(**conditions)
     with open_store(store, write=not dry_run) as opened:
         check_topic = cache(partial(get_topic, opened))  # its error suggests a similar name
         for one in filter(None, [name, target]):
@@ -86,7 +86,7 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
             return
         report = kafkalite.resend(opened, name, where=is_selected, to=target)
     if report.lost:
-        output.note(
+        output.print_message(
             f"{output.plural(report.lost, 'skipped dead letter')} cannot be resent: since then, {name} was truncated, "
             "repartitioned or created again"
         )
@@ -96,9 +96,9 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
     elif report.sent:
         output.print_table(["TOPIC", "RECORDS"], sorted(report.sent.items()), right=["RECORDS"])
     elif not report.skipped:
-        output.note(f"{name} has no new dead letters")
+        output.print_message(f"{name} has no new dead letters")
     if report.skipped:
-        output.note(f"the filter skipped {output.plural(report.skipped, 'dead letter')}")
+        output.print_message(f"the filter skipped {output.plural(report.skipped, 'dead letter')}")
 
 
 def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
@@ -110,7 +110,7 @@ def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
     if found:
         cells = [["-" if value is None else value for value in row.values()] for row in found]
         output.print_table([name.upper() for name in found[0]], cells, right=["PARTITION", "OFFSET"])
-    output.note(f"would resend {output.plural(len(found), 'dead letter')}")
+    output.print_message(f"would resend {output.plural(len(found), 'dead letter')}")
 
 
 def _row(letter: kafkalite.DeadLetter, target: str | None) -> dict[str, Any]:

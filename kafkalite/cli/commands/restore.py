@@ -11,8 +11,8 @@ from kafkalite.cli import position
 from kafkalite.cli.app import examples
 from kafkalite.cli.backup_options import require_extra
 from kafkalite.cli.options import json_option
-from kafkalite.cli.output import print_facts, print_json
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_json
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.cli.service import showing_log
 from kafkalite.system import clock
 
@@ -57,8 +57,12 @@ def restore(
     require_extra()
     from kafkalite import backup  # noqa: PLC0415  (it needs the extra)
 
-    with showing_log(Console(stderr=True)), advancing("checking", "bytes") as on_check, contextlib.ExitStack() as first:
-        on_download = first.enter_context(advancing("downloading", "bytes"))
+    with (
+        showing_log(Console(stderr=True)),
+        progress_callback("checking", "bytes") as on_check,
+        contextlib.ExitStack() as first,
+    ):
+        on_download = first.enter_context(progress_callback("downloading", "bytes"))
 
         def check_progress(done: int, total: int) -> None:
             first.close()  # one bar at a time
@@ -72,4 +76,4 @@ def restore(
         print_json(made._asdict() | {"path": str(made.path), "uploaded_at": time})
     else:
         check = f"ok, {made.records:,} records"
-        print_facts({"restored": made.path, "generation": made.generation, "as of": time, "check": check})
+        print_fields({"restored": made.path, "generation": made.generation, "as of": time, "check": check})

@@ -32,11 +32,11 @@ from kafkalite.system import disk, signals
 if TYPE_CHECKING:
     from kafkalite.registry import Registry
 
-SECONDS: Final = 1.0
+REFRESH_SECONDS: Final = 1.0
 """The refresh interval of the status line."""
 
 
-class Access(TypedDict):
+class SecurityOptions(TypedDict):
     """The security options of both the server and the registry."""
 
     tls_cert: str | None
@@ -114,7 +114,7 @@ def serve(
     disk.raise_open_file_limit()  # as Java does: it limits connections and group members
     server, probe, tls = None, Probe(), tls_of(tls_cert, tls_key)
     with monitoring(host, http_port, tls, probe.state, settings), contextlib.ExitStack() as stack:
-        access = Access(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
+        access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         if not is_url(store):
             found, served = resolved("server", {}, settings), stack.enter_context(connect(store))
             server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
@@ -126,22 +126,22 @@ def serve(
         if registry_port is not None:
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
-            output.note(f"the schema registry is at {registry.url}")
+            output.print_message(f"the schema registry is at {registry.url}")
         if runner_class is not None:
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
         try:
             if server is not None:
                 check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
-                output.note(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
+                output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
             _watch(server, log_screen())
         except KeyboardInterrupt:
-            output.note("stopping")
+            output.print_message("stopping")
     if backup is not None and not uploader.close():
         raise last_upload_failed(store)
 
 
 def start_registry(
-    store: kafkalite.Store, host: str, port: int, access: Access, settings: Mapping[str, str]
+    store: kafkalite.Store, host: str, port: int, access: SecurityOptions, settings: Mapping[str, str]
 ) -> "Registry":
     """Start a schema registry with the server's `super.users`."""
     try:
@@ -159,7 +159,7 @@ def _watch(server: kafkalite.Server | None, screen: Console) -> None:
     with Live(console=screen, transient=True, auto_refresh=False) as live:
         at, answered = monotonic(), server.request_count
         while True:
-            sleep(SECONDS)
+            sleep(REFRESH_SECONDS)
             now, count = monotonic(), server.request_count
             rate = output.count(round((count - answered) / (now - at)))
             clients = output.plural(server.connection_count, "connection")

@@ -21,7 +21,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
-from kafkalite.cli.sql_shell.session import Session, Terminated
+from kafkalite.cli.sql_shell.session import SqlSession, Terminated
 from kafkalite.cli.sql_shell.text import Export, format_of, statements
 from kafkalite.errors import missing_extra
 from kafkalite.system.signals import STOPPING, TERMINATION, handling
@@ -71,7 +71,7 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
         raise click.UsageError("--csv and --json both set the format: omit one")
     if path is not None and (run or as_csv or as_json):
         raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
-    session = Session(store, "csv" if as_csv else "json" if as_json else "table", once)
+    session = SqlSession(store, "csv" if as_csv else "json" if as_json else "table", once)
     try:
         with handling(TERMINATION, _terminate):
             if path is not None:
@@ -97,7 +97,7 @@ def _script(query: str | None) -> Iterable[str]:
     return list(statements([query])) or [query]  # `Store.sql` reports an empty query
 
 
-def _run_script(session: Session, script: Iterable[str]) -> None:
+def _run_script(session: SqlSession, script: Iterable[str]) -> None:
     is_empty = True
     for statement in script:
         is_empty = False
@@ -116,7 +116,7 @@ def _export(query: str | None, path: str) -> Export:
     return Export(script[0], Path(path), file_format)
 
 
-def _run_shell(session: Session) -> None:
+def _run_shell(session: SqlSession) -> None:
     try:
         from kafkalite.cli.sql_shell.shell import Shell  # noqa: PLC0415  (scripts do not wait for prompt_toolkit)
     except ModuleNotFoundError as error:
@@ -132,7 +132,7 @@ def _exiting_if_stuck(signals: list[int]) -> Iterator[None]:
     def watch() -> None:
         while not finished.wait(STOP_SECONDS / 10):
             if signals and not finished.wait(STOP_SECONDS):
-                output.note(f"the queries have not stopped within {STOP_SECONDS:g} s: exiting without them")
+                output.print_message(f"the queries have not stopped within {STOP_SECONDS:g} s: exiting without them")
                 os._exit(TERMINATED)
 
     threading.Thread(target=watch, name="kafkalite-sql-exit", daemon=True).start()
@@ -142,7 +142,7 @@ def _exiting_if_stuck(signals: list[int]) -> Iterator[None]:
         finished.set()
 
 
-def _run_service(session: Session, query: str | None) -> None:
+def _run_service(session: SqlSession, query: str | None) -> None:
     """Execute the script, if there is one, and then run the persistent queries."""
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
@@ -159,7 +159,7 @@ def _run_service(session: Session, query: str | None) -> None:
 
         with handling(STOPPING, stop):
             if not session.once:
-                output.note(f"running the persistent queries of {session.store}; press Ctrl-C to stop")
+                output.print_message(f"running the persistent queries of {session.store}; press Ctrl-C to stop")
                 runner.run()
             else:
                 try:

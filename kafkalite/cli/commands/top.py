@@ -73,7 +73,7 @@ def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]
 # Rendering
 
 
-def _facts(view: Mapping[str, Any]) -> dict[str, str]:
+def _fields(view: Mapping[str, Any]) -> dict[str, str]:
     store = f"{view['store']}, {view['time']:%H:%M:%S} UTC"
     appends = f"{view['records_per_s']:,.0f} offsets/s"
     if view["bytes_per_s"] is not None:
@@ -123,7 +123,7 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
     if as_json:
         output.print_json(view)
     else:
-        output.print_facts(_facts(view))
+        output.print_fields(_fields(view))
         output.print_heading("topics")
         output.print_table(_topic_columns(view), _topic_rows(view), right=_topic_columns(view)[1:])
         output.print_heading("groups")
@@ -135,7 +135,7 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
 def _drawn(view: Mapping[str, Any], rows: int) -> Group:
     """Draw a view, with at most `rows` rows in each table."""
     return Group(
-        *(Text.assemble((name.ljust(9), "bold"), fact) for name, fact in _facts(view).items()),
+        *(Text.assemble((name.ljust(9), "bold"), fact) for name, fact in _fields(view).items()),
         "",
         output.table_of(_topic_columns(view), _topic_rows(view)[:rows], right=_topic_columns(view)[1:]),
         "",

@@ -22,7 +22,7 @@ from kafkalite.cli.options import (
     store_or_url_argument,
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.stats import PartitionStats
 
 SHOWN_SCHEDULED: Final = 20
@@ -103,7 +103,7 @@ def list_(store: str, *, match: str, as_json: bool) -> None:
     elif topics or not output.is_terminal():
         counts.print_topics(topics)
     else:
-        output.note("there are no topics")
+        output.print_message("there are no topics")
 
 
 @topic.command(
@@ -147,9 +147,9 @@ def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionS
 def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> None:
     total = counts.total(partitions)
     unit = "offsets" if total.records is None else "records"
-    output.print_facts({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
+    output.print_fields({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
     output.print_heading("settings")
-    output.print_facts({one.name: one.value for one in found.describe_settings()})
+    output.print_fields({one.name: one.value for one in found.describe_settings()})
     output.print_heading("partitions")
     columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
     rows = [
@@ -176,13 +176,15 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
         elif as_json:
             for one in islice(found.scheduled(), limit):
                 times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
-                headers = [{"key": header} | output.plain("value", value) for header, value in one.headers]
-                content = output.plain("key", one.key) | output.plain("value", one.value) | {"headers": headers}
+                headers = [{"key": header} | output.json_member("value", value) for header, value in one.headers]
+                content = (
+                    output.json_member("key", one.key) | output.json_member("value", one.value) | {"headers": headers}
+                )
                 output.print_json({"topic": name, "partition": one.partition} | times | content)
         else:
             rows = [
                 (
-                    output.moment(one.deliver_at_ms),
+                    output.format_timestamp(one.deliver_at_ms),
                     str(one.partition),
                     output.preview(one.key),
                     output.preview(one.value),
@@ -191,7 +193,7 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
             ]
             output.print_table(["DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
             if (total := found.scheduled_count()) > len(rows):
-                output.note(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+                output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
 
 
 @topic.command(
@@ -243,7 +245,7 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
     """
 
     def one(name: str) -> str:
-        with advancing(f"repartitioning {name}", "items") as on_progress:
+        with progress_callback(f"repartitioning {name}", "items") as on_progress:
             kafkalite.repartition(store, name, partitions, progress=on_progress)
         return output.plural(partitions, "partition")
 

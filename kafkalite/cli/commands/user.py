@@ -37,7 +37,7 @@ def add(store: str, name: str) -> None:
     with connect(store) as opened:
         is_new = name not in opened.admin.users()
         opened.admin.add_user(name, _password(name))
-    output.note(f"user {name} added" if is_new else f"user {name} has a new password")
+    output.print_message(f"user {name} added" if is_new else f"user {name} has a new password")
 
 
 def _password(name: str) -> str:
@@ -66,7 +66,7 @@ def list_(store: str, *, as_json: bool) -> None:
         else:
             output.console().print(name, markup=False)
     if not names and output.is_terminal() and not is_url(store):
-        output.note("there are no users: anyone who can reach the store's server may use it")
+        output.print_message("there are no users: anyone who can reach the store's server may use it")
 
 
 @user.command(epilog=examples("kafkalite user delete shop.klite alice"))
@@ -76,4 +76,4 @@ def delete(store: str, name: str) -> None:
     """Delete a user. Clients that are already logged in stay connected."""
     with open_store(store, write=True) as opened:
         opened.admin.delete_user(name)
-    output.note(f"user {name} deleted")
+    output.print_message(f"user {name} deleted")

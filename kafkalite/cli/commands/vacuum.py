@@ -6,8 +6,8 @@ import kafkalite
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import print_facts, print_json, size
-from kafkalite.cli.progress_bar import advancing
+from kafkalite.cli.output import print_fields, print_json, size
+from kafkalite.cli.progress_bar import progress_callback
 
 
 @click.command(cls=StoreCommand, epilog=examples("kafkalite vacuum shop.klite"))
@@ -19,9 +19,9 @@ def vacuum(store: str, *, as_json: bool) -> None:
     Removed records leave holes in a single file. They use no disk space, but the file keeps its length. This command
     writes a new file and replaces the old one. A directory store needs no vacuum.
     """
-    with advancing(f"reading {store}", "bytes") as on_progress:
+    with progress_callback(f"reading {store}", "bytes") as on_progress:
         report = kafkalite.vacuum(store, progress=on_progress)
     if as_json:
         print_json(report._asdict())
     else:
-        print_facts({"before": size(report.bytes_before), "after": size(report.bytes_after)})
+        print_fields({"before": size(report.bytes_before), "after": size(report.bytes_after)})

@@ -186,7 +186,7 @@ def work(
         else:
             members = opened.consumer_group(group, handles, config=settings)
             status = pool.run(members, found, on_error=on_error, watch=watch, **options)
-    output.note(_summary(status, monotonic() - started))
+    output.print_message(_summary(status, monotonic() - started))
 
 
 def _share_settings(given: dict[str, str]) -> dict[str, Any]:
@@ -234,7 +234,7 @@ def load_handler(name: str, path: str) -> Callable[[Any], object]:
 
 
 def _summary(status: pool.PoolStatus, seconds: float) -> str:
-    text = f"{output.plural(status.handled, 'record')} handled in {output.span(seconds)}"
+    text = f"{output.plural(status.handled, 'record')} handled in {output.format_duration(seconds)}"
     text += f", {output.plural(status.letters, 'dead letter')}" if status.letters else ""
     return text + (f", {output.plural(status.restarts, 'worker')} restarted" if status.restarts else "")
 

@@ -13,7 +13,7 @@ from prompt_toolkit.formatted_text.utils import split_lines
 from prompt_toolkit.lexers import Lexer
 
 from kafkalite import KafkaliteError, Store
-from kafkalite.cli.sql_shell.text import Token, code_tokens, split, tokenize
+from kafkalite.cli.sql_shell.text import ShellToken, code_tokens, split, tokenize
 from kafkalite.system.log_lines import printable
 
 KEYWORDS: Final = """
@@ -162,7 +162,7 @@ def _sources(statement: str, topics: Sequence[str]) -> dict[str, str]:
     return sources
 
 
-def _is_alias(token: Token) -> bool:
+def _is_alias(token: ShellToken) -> bool:
     return token.kind in ("word", "quoted") and token.text.upper() not in KEYWORDS
 
 

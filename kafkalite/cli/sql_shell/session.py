@@ -35,7 +35,7 @@ class Printed(NamedTuple):
 
 
 @dataclass
-class Session:
+class SqlSession:
     """A store and the output options. The store is open only during a statement, and writable only if necessary."""
 
     store: str
@@ -90,7 +90,7 @@ class Session:
             result = opened.sql(query)
             count = result.to_parquet(path) if file_format == "parquet" else result.to_csv(path)
             _print_warnings(result)
-        output.note(printable(f"wrote {output.plural(count, 'row')} to {path}"))
+        output.print_message(printable(f"wrote {output.plural(count, 'row')} to {path}"))
 
 
 def _until_caught_up(progress: QueryResult) -> Iterator[Row]:
@@ -102,4 +102,4 @@ def _until_caught_up(progress: QueryResult) -> Iterator[Row]:
 
 def _print_warnings(result: QueryResult) -> None:
     for warning in result.warnings:
-        output.note(printable(f"warning: {warning}"))
+        output.print_message(printable(f"warning: {warning}"))

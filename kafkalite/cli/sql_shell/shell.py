@@ -20,7 +20,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.options import connection_config, open_store
 from kafkalite.cli.sql_shell.completion import SqlCompleter, SqlLexer
-from kafkalite.cli.sql_shell.session import Printed, Session, Terminated
+from kafkalite.cli.sql_shell.session import Printed, SqlSession, Terminated
 from kafkalite.cli.sql_shell.text import code_tokens, split, statements, tokenize
 from kafkalite.system.log_lines import printable
 
@@ -56,7 +56,7 @@ End a statement with a semicolon.
 class Shell:
     """Prompts for statements and executes them, until Ctrl-D."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SqlSession) -> None:
         self._session = session
         self._max_rows = MAX_ROWS if sys.stdout.isatty() else None
         open_store(session.store).close()  # reports a missing store with a hint
@@ -79,7 +79,7 @@ class Shell:
 
     def run(self) -> None:
         """Run the shell. Errors and Ctrl-C return to the prompt."""
-        output.note("End a statement with a semicolon.\nTab completes, .help shows help, Ctrl-D quits.")
+        output.print_message("End a statement with a semicolon.\nTab completes, .help shows help, Ctrl-D quits.")
         with contextlib.closing(self._completer), contextlib.suppress(EOFError):
             while True:
                 try:
@@ -90,7 +90,7 @@ class Shell:
                 except KeyboardInterrupt:
                     pass
                 except (kafkalite.KafkaliteError, CommandFailedError, OSError) as error:
-                    output.note("\n".join(map(printable, f"error: {error}".splitlines())))
+                    output.print_message("\n".join(map(printable, f"error: {error}".splitlines())))
 
     def _handle(self, text: str) -> None:
         match _command(text):
@@ -100,7 +100,7 @@ class Shell:
             case [name] if name in QUIT_COMMANDS:
                 raise EOFError
             case [name] if name in HELP_COMMANDS:
-                output.note(HELP)
+                output.print_message(HELP)
             case [".tables"]:
                 self._execute("SHOW TABLES")
             case [".maxrows", number] if number.isdecimal():
@@ -113,14 +113,14 @@ class Shell:
         try:
             printed = self._session.execute(statement, self._max_rows)
         except KeyboardInterrupt:
-            output.note(f"\ncanceled after {output.span(monotonic() - start)}")
+            output.print_message(f"\ncanceled after {output.format_duration(monotonic() - start)}")
             raise
         if printed is not None:
-            output.note(_summary(printed, monotonic() - start))
+            output.print_message(_summary(printed, monotonic() - start))
 
 
 def _summary(printed: Printed, seconds: float) -> str:
-    summary = f"{output.plural(printed.rows, 'row')} ({output.span(seconds)})"
+    summary = f"{output.plural(printed.rows, 'row')} ({output.format_duration(seconds)})"
     if printed.is_truncated:
         return f"first {summary}\nThere are more rows: .maxrows 0 prints all, and COPY exports them."
     return summary
@@ -180,6 +180,8 @@ def _history() -> History:
         path.parent.mkdir(0o700, parents=True, exist_ok=True)
         path.touch(0o600)
     except (OSError, RuntimeError) as error:  # RuntimeError: there is no home directory
-        output.note(f"warning: the history will not be saved ({error}): set XDG_STATE_HOME to a writable directory")
+        output.print_message(
+            f"warning: the history will not be saved ({error}): set XDG_STATE_HOME to a writable directory"
+        )
         return InMemoryHistory()
     return _SavedHistory(path)

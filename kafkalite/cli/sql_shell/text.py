@@ -25,7 +25,7 @@ FILE_FORMATS: Final = ("parquet", "csv")
 COPY_SYNTAX: Final = "COPY (SELECT …) TO 'FILE.parquet' or 'FILE.csv'"
 
 
-class Token(NamedTuple):
+class ShellToken(NamedTuple):
     """A comment, string, quoted name, number, word or symbol. An unterminated one extends to the end of the text."""
 
     kind: str
@@ -43,12 +43,12 @@ class Token(NamedTuple):
         return self.text[1:].removesuffix('"').replace('""', '"') if self.kind == "quoted" else self.text
 
 
-def tokenize(text: str) -> Iterator[Token]:
+def tokenize(text: str) -> Iterator[ShellToken]:
     """Yield all tokens, including comments."""
     end = 0
     while match := _TOKEN.search(text, end):
         end = _comment_end(text, match.start()) if match[0] == "/*" else match.end()
-        yield Token(str(match.lastgroup), text[match.start() : end], match.start())
+        yield ShellToken(str(match.lastgroup), text[match.start() : end], match.start())
 
 
 def _comment_end(text: str, start: int) -> int:
@@ -60,7 +60,7 @@ def _comment_end(text: str, start: int) -> int:
     return len(text)
 
 
-def code_tokens(text: str) -> list[Token]:
+def code_tokens(text: str) -> list[ShellToken]:
     """Return the tokens without comments."""
     return [token for token in tokenize(text) if token.kind != "comment"]
 
@@ -138,7 +138,7 @@ def parse_copy(statement: str) -> Export:
     return Export(query, Path(os.path.expanduser(path)), file_format)  # noqa: PTH111  (Path's raises for unknown users)
 
 
-def _closing_parenthesis(tokens: list[Token]) -> int:
+def _closing_parenthesis(tokens: list[ShellToken]) -> int:
     depth = 0
     for index, token in enumerate(tokens):
         depth += (token.text == "(") - (token.text == ")")
@@ -147,7 +147,7 @@ def _closing_parenthesis(tokens: list[Token]) -> int:
     return len(tokens)
 
 
-def _format_option(tokens: list[Token]) -> str | None:
+def _format_option(tokens: list[ShellToken]) -> str | None:
     """Return the FORMAT among the options of COPY. Other options are accepted if they describe what is written."""
     text = " ".join(token.text for token in tokens)
     options = re.sub(r"(?i)^(?:WITH )?\( (.*) \)$", r"\1", text)

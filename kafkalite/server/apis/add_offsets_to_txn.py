@@ -13,15 +13,15 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
-KNOWS_FENCING: Final = 2
+FIRST_WITH_PRODUCER_FENCED: Final = 2
 
 
 async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> AddOffsetsToTxnResponse:
     """Add the group to the transaction."""
-    producer = ProducerOf(request.transactional_id, request.producer_id, request.producer_epoch)
+    producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
 
     def add() -> None:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
@@ -32,7 +32,7 @@ async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> Add
         check_group_id(request.group_id)
         await call.run(add)
     except KafkaliteError as error:
-        code = fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING)
+        code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return AddOffsetsToTxnResponse(error_code=code)
     return AddOffsetsToTxnResponse(error_code=0)
 
@@ -41,6 +41,6 @@ ENDPOINT = Endpoint(
     ADD_OFFSETS_TO_TXN,
     add_offsets_to_txn,
     versions=(0, 4),
-    rights={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"},
+    permissions={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"},
     limits=Limits(COMMITS),
 )

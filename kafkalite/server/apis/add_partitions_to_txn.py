@@ -1,4 +1,4 @@
-"""AddPartitionsToTxn, versions 0 to 3 (later ones are for brokers): partitions that a transaction will write to.
+"""AddPartitionsToTxn, versions 0 to 3 (4 and 5, for brokers, are refused): partitions that a transaction will write to.
 
 Either all partitions are added or none.
 """
@@ -19,16 +19,16 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of, fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
-KNOWS_FENCING: Final = 2
-LAST_OF_CLIENTS: Final = 3
+FIRST_WITH_PRODUCER_FENCED: Final = 2
+LAST_CLIENT_VERSION: Final = 3
 
 
 async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
-    if call.version > LAST_OF_CLIENTS:
+    if call.version > LAST_CLIENT_VERSION:
         return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     codes = await call.run(_add, request, call)
     topics = [
@@ -62,13 +62,15 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
             codes[topic_partition] = code_of(error)
     if len(logs) < len(codes):
         return {topic_partition: code or ErrorCode.OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
-    producer = ProducerOf(
+    producer = TransactionalProducer(
         request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
     )
     try:
         call.broker.transactions.add_partitions(producer, logs)
     except KafkaliteError as error:
-        return dict.fromkeys(topic_partitions, fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
+        return dict.fromkeys(
+            topic_partitions, fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
+        )
     return codes
 
 
@@ -76,6 +78,6 @@ ENDPOINT = Endpoint(
     ADD_PARTITIONS_TO_TXN,
     add_partitions_to_txn,
     versions=(0, 5),
-    rights={"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"},
+    permissions={"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"},
     limits=Limits(COMMITS),
 )

@@ -25,7 +25,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import identified_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_count
+from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_partition_count
 from kafkalite.stats import PartitionStats
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.access.acls import read_acls, restriction
@@ -142,7 +142,7 @@ def _create_topic(call: Call, name: str, partitions: int | None, settings: Mappi
         existing = call.broker.topics.find(name)
         call.check("TOPIC", name, "DESCRIBE")
         return existing
-    PartitionBudget(call.broker.topics).take(1 if partitions is None else check_count(partitions))
+    PartitionBudget(call.broker.topics).take(1 if partitions is None else check_partition_count(partitions))
     checked = config.given("topic", {}, settings)
     config.check_topic(checked)
     return catalog_changes.create_topic(call.broker.engine, name, partitions, checked)
@@ -150,13 +150,13 @@ def _create_topic(call: Call, name: str, partitions: int | None, settings: Mappi
 
 def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:
     if topic.is_unchosen:
-        PartitionBudget(call.broker.topics).take(check_count(partitions) - 1)
+        PartitionBudget(call.broker.topics).take(check_partition_count(partitions) - 1)
         catalog_changes.choose_partitions(call.broker.engine, topic, partitions)
 
 
 def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
     if partitions is not None:
-        PartitionBudget(call.broker.topics).take(topic.partitions_to_add(check_count(partitions)))
+        PartitionBudget(call.broker.topics).take(topic.partitions_to_add(check_partition_count(partitions)))
     _public(call, topic).alter(partitions=partitions, config=settings)
 
 
@@ -253,7 +253,7 @@ ENDPOINT = Endpoint(
     ADMIN,
     admin,
     versions=(0, 0),
-    rights={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
+    permissions={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
     limits=Limits(MAINTENANCE, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
     quota=CONSUMER,
 )

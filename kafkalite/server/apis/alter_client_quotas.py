@@ -23,12 +23,12 @@ from kafkalite.system.loop.threads import MAINTENANCE
 
 async def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:
     """Alter the quotas, with a result for each entity."""
-    is_trial = request.validate_only
-    entries = await call.run(lambda: [_alter(one, call, is_trial=is_trial) for one in request.entries])
+    validate_only = request.validate_only
+    entries = await call.run(lambda: [_alter(one, call, validate_only=validate_only) for one in request.entries])
     return AlterClientQuotasResponse(entries=entries)
 
 
-def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
+def _alter(wanted: AlteredEntry, call: Call, *, validate_only: bool) -> EntryData:
     code, message = 0, None
     parts = {one.entity_type: one for one in wanted.entity}  # as in Kafka, the last name of a type applies
     entity = tuple((kind, parts[kind].entity_name) for kind in sorted(parts))
@@ -39,7 +39,7 @@ def _alter(wanted: AlteredEntry, call: Call, *, is_trial: bool) -> EntryData:
             raise ConfigError("a quota is changed twice: name each one once")
         if any(rate % 1 > 0 for rate in changes.values() if rate is not None):
             raise ConfigError("a byte rate is a whole number: round it")
-        alter_quotas(call.broker.engine, entity, changes, is_trial=is_trial)
+        alter_quotas(call.broker.engine, entity, changes, is_trial=validate_only)
     except KafkaliteError as error:
         code, message = (
             ErrorCode.INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error),
@@ -52,7 +52,7 @@ ENDPOINT = Endpoint(
     ALTER_CLIENT_QUOTAS,
     alter_client_quotas,
     versions=(0, 1),
-    rights={"CLUSTER": "ALTER_CONFIGS"},
+    permissions={"CLUSTER": "ALTER_CONFIGS"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

@@ -63,15 +63,15 @@ async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfig
     )
 
 
-def alter_all(wanted: Sequence[Alteration], is_trial: bool, call: Call) -> list[tuple[int, str | None]]:
-    """Make all changes of a resource or none, unless `is_trial`. Return an error code and a message for each."""
+def alter_all(wanted: Sequence[Alteration], validate_only: bool, call: Call) -> list[tuple[int, str | None]]:
+    """Make all changes of a resource or none, unless `validate_only`. Return an error code and a message for each."""
     counts = Counter((one.kind, one.name) for one in wanted)
     outcomes: list[tuple[int, str | None]] = []
     for one in wanted:
         try:
             _check_request(one, counts[one.kind, one.name])
             with call.broker.config_lock:
-                _alter(one, call, is_trial=is_trial)
+                _alter(one, call, validate_only=validate_only)
             outcomes.append((0, None))
         except KafkaliteError as error:
             outcomes.append((forwarded_code_of(error), str(error)))
@@ -90,14 +90,14 @@ def _check_request(wanted: Alteration, count: int) -> None:
             raise InvalidRequestError(f"the value of {name!r} is null: pass a value, or delete the setting")
 
 
-def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
+def _alter(wanted: Alteration, call: Call, *, validate_only: bool) -> None:
     engine = call.broker.engine
     if wanted.kind == configs.TOPIC:
         topic = find_topic(wanted.name, call)
         changes = _parsed("topic", wanted, topic.overrides)
         altered = config.changed(topic.overrides, changes)
         config.check_topic(altered)
-        if altered != topic.overrides and not is_trial:
+        if altered != topic.overrides and not validate_only:
             if changes.get("key_index"):  # this builds the index, and may fail
                 call.broker.store.topic(topic.name, create=False).alter(key_index=True)
             catalog_changes.alter_topic(engine, topic, changes)
@@ -105,12 +105,12 @@ def _alter(wanted: Alteration, call: Call, *, is_trial: bool) -> None:
         overrides = find_group(wanted.name, call)
         changes = _parsed("group_config", wanted, overrides)
         configs.check_group(overrides, changes, call)
-        if not is_trial:
+        if not validate_only:
             engine.decide(lambda snapshot: group_config.alter(snapshot, wanted.name, changes))
     else:
         check_broker(wanted.kind, wanted.name, call)
         for name, operation, _ in wanted.changes:  # there is no dynamic setting to delete
-            if configs.row_of("server", name):
+            if configs.find_setting("server", name):
                 raise InvalidRequestError(
                     f"{name} cannot change while the server runs: restart it with -c {name}=VALUE"
                 )
@@ -127,7 +127,7 @@ def _parsed(scope: config.Scope, wanted: Alteration, overrides: Mapping[str, Any
     """
     changes: dict[str, Any] = dict.fromkeys(overrides.keys() - config.TOPIC_EXTENSIONS if wanted.is_complete else ())
     for name, operation, value in wanted.changes:
-        row, text = configs.row_of(scope, name), value or ""
+        row, text = configs.find_setting(scope, name), value or ""
         if operation == DELETE:
             changes |= {} if row is None else {row.name: None}
             continue
@@ -144,7 +144,7 @@ ENDPOINT = Endpoint(
     ALTER_CONFIGS,
     alter_configs,
     versions=(0, 2),
-    rights={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    permissions={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

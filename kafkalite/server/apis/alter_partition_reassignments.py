@@ -16,7 +16,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
@@ -29,7 +29,7 @@ async def alter_partition_reassignments(
 
 def _handle(request: AlterPartitionReassignmentsRequest, call: Call) -> AlterPartitionReassignmentsResponse:
     if not call.allows("CLUSTER"):
-        return AlterPartitionReassignmentsResponse(error_code=REFUSALS["CLUSTER"], responses=())
+        return AlterPartitionReassignmentsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], responses=())
     responses = [
         ReassignableTopicResponse(
             name=topic.name, partitions=[_partition(topic.name, one, call) for one in topic.partitions]
@@ -61,6 +61,6 @@ ENDPOINT = Endpoint(
     ALTER_PARTITION_REASSIGNMENTS,
     alter_partition_reassignments,
     versions=(0, 1),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(SCANS),
 )

@@ -13,7 +13,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
@@ -23,7 +23,7 @@ async def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call
 
 
 def _handle(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
-    refusal = 0 if call.allows("CLUSTER") else REFUSALS["CLUSTER"]
+    refusal = 0 if call.allows("CLUSTER") else AUTHORIZATION_ERRORS["CLUSTER"]
     path = str(call.broker.engine.current_location().path)
     codes: dict[str, dict[int, int]] = {}
     for directory in request.dirs:
@@ -56,6 +56,6 @@ ENDPOINT = Endpoint(
     ALTER_REPLICA_LOG_DIRS,
     alter_replica_log_dirs,
     versions=(1, 2),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(SCANS),
 )

@@ -65,6 +65,6 @@ ENDPOINT = Endpoint(
     ALTER_SHARE_GROUP_OFFSETS,
     alter_share_group_offsets,
     versions=(0, 0),
-    rights={"GROUP": "READ", "TOPIC": "READ"},
+    permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(MAINTENANCE),
 )

@@ -92,6 +92,6 @@ ENDPOINT = Endpoint(
     ALTER_USER_SCRAM_CREDENTIALS,
     alter_user_scram_credentials,
     versions=(0, 0),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

@@ -56,7 +56,7 @@ ENDPOINT: Endpoint = Endpoint(
     API_VERSIONS,
     api_versions,
     versions=(0, 4),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
     needs_login=False,
 )

@@ -64,7 +64,7 @@ from kafkalite.system import clock
 from kafkalite.system.loop.threads import READS, SCANS
 
 FindTopic = Callable[[str, bytes, AclOperation], TopicState]
-_BROKEN_RULES = (
+_VALIDATION_ERRORS = (
     InvalidRecordError,
     InvalidTimestampError,
     NotEnoughReplicasError,
@@ -80,15 +80,17 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     size = sum(map(len, batches))
     compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
-    commits = await on_leader(call, lambda: _prepare_all(request, call, request_budget(size)), pool, proves=False)
+    commits = await on_leader(
+        call, lambda: _prepare_all(request, call, request_budget(size)), pool, verifies_leadership=False
+    )
     if isinstance(commits, ErrorDetails):
         return CommitResponse(failure=commits)
     if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
         if added := sum(one.added_bytes for one in queued):  # the connection counts the request, and then waits
             broker.throttle.wait_ms(PRODUCER, call.client.user, call.client_id, added)
         await broker.commit_queue.submit(queued, size + added)
-    if broker.cluster is not None and (unproved := [one for one in commits if _is_only_read(one)]):
-        await call.run(_prove, unproved, call)
+    if broker.cluster is not None and (unverified := [one for one in commits if _is_read_only(one)]):
+        await call.run(_verify_leadership, unverified, call)
     if any(one.is_repeat for one in commits):
         results = await call.run(lambda: [_result(one, call) for one in commits])
     else:
@@ -103,15 +105,15 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     )
 
 
-def _is_only_read(pending: PendingCommit) -> bool:
+def _is_read_only(pending: PendingCommit) -> bool:
     """Return whether a commit's outcome rests on this leader's state alone, which a newer leader may have changed."""
     data = pending.data
     return pending.status == Status.REFUSED or data.validate_only or not (data.batches or data.groups or data.claim)
 
 
-def _prove(commits: list[PendingCommit], call: Call) -> None:
+def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
     try:
-        call.broker.prove_leadership()
+        call.broker.verify_leadership()
     except NotLeaderError as error:
         for one in commits:
             one.status, one.error = Status.NOT_TRIED, error
@@ -197,7 +199,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
 def _checked(
     batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
 ) -> tuple[Append, int]:
-    """Validate a batch, and return its `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
+    """Validate a batch, and call `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
     try:
         checked = native_check.check(
             batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
@@ -210,7 +212,7 @@ def _checked(
         if topic.has_append_rules:
             append_rules.check_native(topic, append.batch, len(call.brokers.addresses), append.due_ms)
             check_replicas(topic, len(call.brokers.in_sync))
-    except _BROKEN_RULES:
+    except _VALIDATION_ERRORS:
         sources = [] if batch.due_ms else [source for one in pending.offsets for source in one.topics]
         if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
             raise
@@ -278,7 +280,7 @@ ENDPOINT = Endpoint(
     COMMIT,
     commit,
     versions=(0, 0),
-    rights={"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
+    permissions={"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
     limits=Limits(READS, max_items=MAX_ITEMS, max_bytes=None),
     quota=PRODUCER,
 )

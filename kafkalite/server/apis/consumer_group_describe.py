@@ -43,7 +43,7 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
     engine = call.broker.engine
     try:
         call.check("GROUP", group_id)
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         check_group_id(group_id)
         is_consumer_group = call.broker.coordinator.groups.classic.type_of(group_id) == "Consumer"
 
@@ -105,6 +105,6 @@ ENDPOINT = Endpoint(
     CONSUMER_GROUP_DESCRIBE,
     consumer_group_describe,
     versions=(0, 1),
-    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
 )

@@ -31,7 +31,7 @@ async def consumer_group_heartbeat(
         check_subscription(request.subscribed_topic_names or ())
         if request.subscribed_topic_names:
             await call.run(_check_topics, request.subscribed_topic_names, call)
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         rules = call.broker.authorizer.rules()
         access = None if rules.is_open else TopicAccess(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
         coordinator = call.broker.coordinator
@@ -77,6 +77,6 @@ ENDPOINT = Endpoint(
     CONSUMER_GROUP_HEARTBEAT,
     consumer_group_heartbeat,
     versions=(0, 1),
-    rights={"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "READ", "TOPIC": "DESCRIBE"},
     limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
 )

@@ -35,7 +35,7 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
     acls = [one for one in outcomes if isinstance(one, Acl)]
     try:
         name = call.client.principal
-        if acls and call.broker.authorizer.locks_out(call.client, acls):
+        if acls and call.broker.authorizer.would_lock_out(call.client, acls):
             raise RefusalError(
                 ErrorCode.INVALID_REQUEST,
                 f"these would be the first ACLs, and {name} could not change them again: allow it "
@@ -78,7 +78,7 @@ ENDPOINT = Endpoint(
     CREATE_ACLS,
     create_acls,
     versions=(1, 3),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

@@ -36,6 +36,6 @@ ENDPOINT = Endpoint(
     CREATE_DELEGATION_TOKEN,
     create_delegation_token,
     versions=(1, 3),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS),
 )

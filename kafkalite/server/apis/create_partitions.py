@@ -13,27 +13,33 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
+from kafkalite.server.logs.topics import (
+    PartitionBudget,
+    check_partition_count,
+    check_replicas,
+    duplicate_topic_error,
+    duplicates,
+)
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
 async def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
     """Add the partitions, with a result for each topic."""
-    budget, twice = PartitionBudget(call.broker.topics), repeated(topic.name for topic in request.topics)
+    budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
     topics = {topic.name: topic for topic in request.topics}.values()
     results = await call.run(
-        lambda: [_outcome(one, call, budget, twice, is_trial=request.validate_only) for one in topics]
+        lambda: [_outcome(one, call, budget, twice, validate_only=request.validate_only) for one in topics]
     )
     return CreatePartitionsResponse(results=results)
 
 
 def _outcome(
-    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, twice: set[str], *, is_trial: bool
+    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, twice: set[str], *, validate_only: bool
 ) -> CreatePartitionsTopicResult:
     try:
         if wanted.name in twice:
-            raise named_twice(wanted.name)
-        count = call.topic(wanted.name).partitions_to_add(check_count(wanted.count))
+            raise duplicate_topic_error(wanted.name)
+        count = call.topic(wanted.name).partitions_to_add(check_partition_count(wanted.count))
         if wanted.assignments is not None:
             if len(wanted.assignments) != count:
                 raise RefusalError(
@@ -41,7 +47,7 @@ def _outcome(
                 )
             check_replicas((one.broker_ids for one in wanted.assignments), call.brokers.addresses)
         budget.take(count)
-        if not is_trial:
+        if not validate_only:
             call.broker.store.topic(wanted.name, create=False).alter(partitions=wanted.count)
     except KafkaliteError as error:
         return CreatePartitionsTopicResult(
@@ -54,6 +60,6 @@ ENDPOINT = Endpoint(
     CREATE_PARTITIONS,
     create_partitions,
     versions=(0, 3),
-    rights={"TOPIC": "ALTER"},
+    permissions={"TOPIC": "ALTER"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

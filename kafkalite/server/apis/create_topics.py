@@ -1,4 +1,4 @@
-"""CreateTopics, versions 2 to 7: new topics, with one replica on this server.
+"""CreateTopics, versions 2 to 7: new topics, with a replica on every broker.
 
 Without a number of partitions a topic gets `num_partitions`.
 """
@@ -24,8 +24,14 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.topics import PartitionBudget, check_count, check_replicas, named_twice, repeated
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.logs.topics import (
+    PartitionBudget,
+    check_partition_count,
+    check_replicas,
+    duplicate_topic_error,
+    duplicates,
+)
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
@@ -35,16 +41,16 @@ async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopic
 
 
 def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopicResult]:
-    budget, twice = PartitionBudget(call.broker.topics), repeated(topic.name for topic in request.topics)
+    budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
     similar = {name.replace(".", "_"): name for name in call.broker.engine.topic_names()}
     results = []
     for name, wanted in {topic.name: topic for topic in request.topics}.items():
         try:
             if name in twice:
-                raise named_twice(name)
+                raise duplicate_topic_error(name)
             call.check_creation(name)
             _check_name(name, similar.get(name.replace(".", "_")), call)
-            results.append(_create(wanted, call, budget, is_trial=request.validate_only))
+            results.append(_create(wanted, call, budget, validate_only=request.validate_only))
             similar[name.replace(".", "_")] = name
         except KafkaliteError as error:
             results.append(
@@ -56,29 +62,31 @@ def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopic
 def _check_name(name: str, similar: str | None, call: Call) -> None:
     """Refuse a name that is invalid or taken. Kafka's metrics cannot tell `a.b` from `a_b`, so it refuses that too."""
     check_name(name)
-    call.broker.topics.refuse_known(name)
+    call.broker.topics.check_absent(name)
     if similar is not None:
         raise InvalidTopicError(f"the name {name!r} differs from another topic's only in '.' and '_': choose another")
 
 
-def _create(wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, is_trial: bool) -> CreatableTopicResult:
+def _create(
+    wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, validate_only: bool
+) -> CreatableTopicResult:
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
     settings = _settings(wanted)
     budget.take(partitions)
     topic_id = NO_UUID
-    if not is_trial:
+    if not validate_only:
         topic_id = call.broker.topics.create(wanted.name, partitions, settings).topic_id
     described = [
         CreatableTopicConfigs(
             name=one.name, value=one.value, read_only=False, config_source=one.source, is_sensitive=False
         )
-        for one in configs.of_topic(settings)
+        for one in configs.describe_topic(settings)
     ]
     if not call.allows("TOPIC", wanted.name, "DESCRIBE_CONFIGS"):
         return CreatableTopicResult(
             name=wanted.name, error_code=0, error_message=None, topic_id=topic_id, configs=None,
-            topic_config_error_code=REFUSALS["TOPIC"],
+            topic_config_error_code=AUTHORIZATION_ERRORS["TOPIC"],
         )  # fmt: skip
     return CreatableTopicResult(
         name=wanted.name, error_code=0, error_message=None, num_partitions=partitions, replication_factor=len(brokers),
@@ -106,20 +114,20 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
     if wanted.assignments:
         if (wanted.num_partitions, wanted.replication_factor) != (-1, -1):
             raise InvalidRequestError("with assignments, set the number of partitions and the replication factor to -1")
-        check_count(len(wanted.assignments))
+        check_partition_count(len(wanted.assignments))
         if sorted(one.partition_index for one in wanted.assignments) != list(range(len(wanted.assignments))):
             raise RefusalError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, "the partitions have gaps or repeats: number them from 0"
             )
         check_replicas((one.broker_ids for one in wanted.assignments), brokers)
         return len(wanted.assignments)
-    return default if wanted.num_partitions == -1 else check_count(wanted.num_partitions)
+    return default if wanted.num_partitions == -1 else check_partition_count(wanted.num_partitions)
 
 
 ENDPOINT = Endpoint(
     CREATE_TOPICS,
     create_topics,
     versions=(2, 7),
-    rights={"TOPIC": "CREATE", "CLUSTER": "CREATE"},
+    permissions={"TOPIC": "CREATE", "CLUSTER": "CREATE"},
     limits=Limits(MAINTENANCE),
 )

@@ -10,7 +10,7 @@ from kafkalite.protocol.apis.delete_acls import (
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, passes
+from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, acl_filter
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
@@ -29,7 +29,7 @@ async def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsRespo
 def _deleted(wanted: DeleteAclsFilter, call: Call) -> DeleteAclsFilterResult:
     try:
         call.check("CLUSTER")
-        found = delete(call.broker.engine, passes(wanted))
+        found = delete(call.broker.engine, acl_filter(wanted))
         call.broker.authorizer.rules()  # reads the others here, and not in the event loop
     except KafkaliteError as error:
         return DeleteAclsFilterResult(error_code=forwarded_code_of(error), error_message=str(error), matching_acls=())
@@ -52,7 +52,7 @@ ENDPOINT = Endpoint(
     DELETE_ACLS,
     delete_acls,
     versions=(1, 3),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(MAINTENANCE, max_items=MAX_FILTERS),
     is_forwarded=True,
 )

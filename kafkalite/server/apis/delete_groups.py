@@ -41,6 +41,6 @@ ENDPOINT = Endpoint(
     DELETE_GROUPS,
     delete_groups,
     versions=(0, 2),
-    rights={"GROUP": "DELETE"},
+    permissions={"GROUP": "DELETE"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
 )

@@ -75,5 +75,5 @@ def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRec
 
 
 ENDPOINT = Endpoint(
-    DELETE_RECORDS, delete_records, versions=(0, 2), rights={"TOPIC": "DELETE"}, limits=Limits(MAINTENANCE)
+    DELETE_RECORDS, delete_records, versions=(0, 2), permissions={"TOPIC": "DELETE"}, limits=Limits(MAINTENANCE)
 )

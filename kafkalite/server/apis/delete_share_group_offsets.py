@@ -50,6 +50,6 @@ ENDPOINT = Endpoint(
     DELETE_SHARE_GROUP_OFFSETS,
     delete_share_group_offsets,
     versions=(0, 0),
-    rights={"GROUP": "DELETE", "TOPIC": "READ"},
+    permissions={"GROUP": "DELETE", "TOPIC": "READ"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
 )

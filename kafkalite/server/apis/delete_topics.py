@@ -16,7 +16,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
-from kafkalite.server.logs.topics import named_twice, repeated
+from kafkalite.server.logs.topics import duplicate_topic_error, duplicates
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
@@ -27,14 +27,16 @@ async def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopic
 
 
 def _delete_all(topics: Sequence[DeleteTopicState], call: Call) -> list[DeletableTopicResult]:
-    twice, unique = repeated(topics), dict.fromkeys(topics)
+    twice, unique = duplicates(topics), dict.fromkeys(topics)
     results = []
     for one in [one for one in unique if one.name is None]:  # a topic may be named both ways
         with contextlib.suppress(KafkaliteError):
             name = call.topic(None, one.topic_id).name
             if (by_name := DeleteTopicState(name=name, topic_id=NO_UUID)) in unique:
                 del unique[one], unique[by_name]
-                results.append(_refused(DeleteTopicState(name=name, topic_id=one.topic_id), named_twice(name)))
+                results.append(
+                    _refused(DeleteTopicState(name=name, topic_id=one.topic_id), duplicate_topic_error(name))
+                )
     return results + [_delete(topic, call, is_repeated=topic in twice) for topic in unique]
 
 
@@ -43,7 +45,7 @@ def _delete(wanted: DeleteTopicState, call: Call, *, is_repeated: bool) -> Delet
         if (wanted.name is None) == (wanted.topic_id == NO_UUID):
             raise InvalidRequestError("a topic is deleted by its name or by its id: send exactly one of them")
         if is_repeated:
-            raise named_twice(wanted.name or wanted.topic_id.hex())
+            raise duplicate_topic_error(wanted.name or wanted.topic_id.hex())
         topic = call.topic(wanted.name, wanted.topic_id)
         call.broker.store.delete_topic(topic.name)
     except KafkaliteError as error:
@@ -61,6 +63,6 @@ ENDPOINT = Endpoint(
     DELETE_TOPICS,
     delete_topics,
     versions=(1, 6),
-    rights={"TOPIC": "DELETE"},
+    permissions={"TOPIC": "DELETE"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

@@ -40,7 +40,7 @@ async def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAcl
 
     def found() -> list[Acl]:
         call.check("CLUSTER")
-        return list(filter(passes(request), acls_of(call.broker.engine)))
+        return list(filter(acl_filter(request), acls_of(call.broker.engine)))
 
     try:
         acls = await call.run(found)
@@ -71,17 +71,17 @@ def _resource(acl: Acl) -> tuple[ResourceType, str, PatternType]:
     return acl.resource_type, acl.resource_name, acl.pattern_type
 
 
-def passes(wanted: DescribeAclsRequest | DeleteAclsFilter) -> Callable[[Acl], bool]:
+def acl_filter(wanted: DescribeAclsRequest | DeleteAclsFilter) -> Callable[[Acl], bool]:
     """Return a predicate for the ACLs that match a filter. Raises `RefusalError` if the filter is invalid."""
     name, is_match = wanted.resource_name_filter, wanted.pattern_type_filter == MATCH
     exact = {
-        "resource_type": _chosen(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
-        "pattern_type": None if is_match else _chosen(PATTERN_TYPES, wanted.pattern_type_filter, "pattern type"),
+        "resource_type": _filter_value(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
+        "pattern_type": None if is_match else _filter_value(PATTERN_TYPES, wanted.pattern_type_filter, "pattern type"),
         "resource_name": None if is_match else name,
         "principal": wanted.principal_filter,
         "host": wanted.host_filter,
-        "operation": _chosen(OPERATIONS, wanted.operation, "operation"),
-        "permission": _chosen(PERMISSIONS, wanted.permission_type, "permission type"),
+        "operation": _filter_value(OPERATIONS, wanted.operation, "operation"),
+        "permission": _filter_value(PERMISSIONS, wanted.permission_type, "permission type"),
     }
     chosen = {field: value for field, value in exact.items() if value is not None}
 
@@ -102,7 +102,7 @@ def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
     )
 
 
-def _chosen(numbers: Mapping[W, int], number: int, what: str) -> W | None:
+def _filter_value(numbers: Mapping[W, int], number: int, what: str) -> W | None:
     return None if number == ANYTHING else name_of_code(numbers, number, what)
 
 
@@ -110,6 +110,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_ACLS,
     describe_acls,
     versions=(1, 3),
-    rights={"CLUSTER": "DESCRIBE"},
+    permissions={"CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_FILTERS),
 )

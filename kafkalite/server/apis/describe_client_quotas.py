@@ -45,7 +45,7 @@ async def describe_client_quotas(request: DescribeClientQuotasRequest, call: Cal
             values=[ValueData(key=name, value=rate) for name, rate in rates.items()],
         )
         for entity, rates in quotas.items()
-        if _passes(entity, request)
+        if _matches_filter(entity, request)
     ]
     return DescribeClientQuotasResponse(error_code=0, entries=entries)
 
@@ -63,13 +63,13 @@ def _validate(components: Sequence[ComponentData]) -> None:
             raise InvalidRequestError("a filter has match type 0 with a name, or match type 1 or 2 without one")
 
 
-def _passes(entity: Entity, request: DescribeClientQuotasRequest) -> bool:
+def _matches_filter(entity: Entity, request: DescribeClientQuotasRequest) -> bool:
     if request.strict and len(entity) != len(request.components):
         return False
-    return all(any(_fits(part, one) for part in entity) for one in request.components)
+    return all(any(_matches_component(part, one) for part in entity) for one in request.components)
 
 
-def _fits(part: tuple[str, str | None], wanted: ComponentData) -> bool:
+def _matches_component(part: tuple[str, str | None], wanted: ComponentData) -> bool:
     kind, name = part
     if kind != wanted.entity_type:
         return False
@@ -82,6 +82,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_CLIENT_QUOTAS,
     describe_client_quotas,
     versions=(0, 1),
-    rights={"CLUSTER": "DESCRIBE_CONFIGS"},
+    permissions={"CLUSTER": "DESCRIBE_CONFIGS"},
     limits=Limits(SCANS, max_items=MAX_FILTERS),
 )

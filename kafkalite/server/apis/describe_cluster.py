@@ -12,7 +12,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
-from kafkalite.server.security.permissions import NOT_ASKED
+from kafkalite.server.security.permissions import OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import READS
 
 BROKERS: Final = 1
@@ -31,12 +31,12 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
             error_code=code, error_message="this is a broker, not a controller: ask for brokers",
             endpoint_type=BROKERS, cluster_id="", brokers=(),
         )  # fmt: skip
-    brokers, rights = call.brokers, NOT_ASKED
+    brokers, operations = call.brokers, OPERATIONS_OMITTED
     if request.include_cluster_authorized_operations:
-        rights = await call.run(call.authorized_operations, "CLUSTER")
+        operations = await call.run(call.authorized_operations, "CLUSTER")
     return DescribeClusterResponse(
         error_code=0, cluster_id=call.broker.cluster_id, controller_id=brokers.leader,
-        cluster_authorized_operations=rights,
+        cluster_authorized_operations=operations,
         brokers=[
             DescribeClusterBroker(broker_id=node_id, host=host, port=port)
             for node_id, (host, port) in brokers.online.items()
@@ -48,6 +48,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_CLUSTER,
     describe_cluster,
     versions=(0, 2),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
 )

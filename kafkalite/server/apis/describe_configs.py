@@ -53,13 +53,13 @@ def _result(wanted: DescribeConfigsResource, request: DescribeConfigsRequest, ca
     )  # fmt: skip
 
 
-def _described(kind: int, name: str, call: Call) -> list[configs.Described]:
+def _described(kind: int, name: str, call: Call) -> list[configs.DescribedSetting]:
     if kind == configs.TOPIC:
-        return configs.of_topic(find_topic(name, call).overrides)
+        return configs.describe_topic(find_topic(name, call).overrides)
     if kind == configs.GROUP:
-        return configs.of_group(find_group(name, call), call)
+        return configs.describe_group(find_group(name, call), call)
     check_broker(kind, name, call)
-    return configs.of_broker(int(name), call) if name else []  # no name means the dynamic settings of all brokers
+    return configs.describe_broker(int(name), call) if name else []  # no name means the dynamic settings of all brokers
 
 
 def find_topic(name: str, call: Call) -> TopicState:
@@ -92,7 +92,7 @@ def check_broker(kind: int, name: str, call: Call) -> None:
 
 
 def _config(
-    one: configs.Described, request: DescribeConfigsRequest, *, is_read_only: bool
+    one: configs.DescribedSetting, request: DescribeConfigsRequest, *, is_read_only: bool
 ) -> DescribeConfigsResourceResult:
     is_sensitive = one.name in SENSITIVE
     return DescribeConfigsResourceResult(
@@ -106,6 +106,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_CONFIGS,
     describe_configs,
     versions=(1, 4),
-    rights={"TOPIC": "DESCRIBE_CONFIGS", "GROUP": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
+    permissions={"TOPIC": "DESCRIBE_CONFIGS", "GROUP": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
     limits=Limits(SCANS, merges_repeats=True),
 )

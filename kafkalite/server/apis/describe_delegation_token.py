@@ -23,6 +23,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_DELEGATION_TOKEN,
     describe_delegation_token,
     versions=(1, 3),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS),
 )

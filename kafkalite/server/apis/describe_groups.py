@@ -24,7 +24,7 @@ from kafkalite.protocol.apis.describe_groups import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.groups.classic_events import State
+from kafkalite.server.groups.classic_events import ClassicGroupState
 from kafkalite.server.groups.classic_groups import ClassicGroups
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.server.limits import MAX_ENTRIES, Limits
@@ -46,7 +46,7 @@ async def describe_groups(request: DescribeGroupsRequest, call: Call) -> Describ
 def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGroup:
     try:
         call.check("GROUP", group_id)
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         check_group_id(group_id, may_be_empty=True)
         if groups.type_of(group_id) == "Classic":
             return _classic(groups.get(group_id))
@@ -65,7 +65,7 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
 
 
 def _classic(group: ClassicGroup) -> DescribedGroup:
-    protocol = group.protocol if group.state is State.STABLE else None
+    protocol = group.protocol if group.state is ClassicGroupState.STABLE else None
     members = [
         DescribedGroupMember(
             member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
@@ -106,6 +106,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_GROUPS,
     describe_groups,
     versions=(0, 6),
-    rights={"GROUP": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
 )

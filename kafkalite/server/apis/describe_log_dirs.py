@@ -13,7 +13,7 @@ from kafkalite.protocol.apis.describe_log_dirs import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system import disk
 from kafkalite.system.loop.threads import SCANS
 
@@ -25,7 +25,7 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> Desc
 
 def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
-        return DescribeLogDirsResponse(error_code=REFUSALS["CLUSTER"], results=())
+        return DescribeLogDirsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], results=())
     found = call.broker.store.admin.partition_stats()
     if request.topics is not None:
         wanted = {(topic.topic, number) for topic in request.topics for number in topic.partitions}
@@ -57,6 +57,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_LOG_DIRS,
     describe_log_dirs,
     versions=(1, 5),
-    rights={"CLUSTER": "DESCRIBE"},
+    permissions={"CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS, merges_repeats=True),
 )

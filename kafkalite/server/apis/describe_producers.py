@@ -65,10 +65,11 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
 
 
 def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
+    _, last_sequence, _ = state.batches[-1] if state.batches else (0, NO_SEQUENCE, 0)
     return ProducerState(
         producer_id=producer_id,
         producer_epoch=state.epoch,
-        last_sequence=state.batches[-1][1] if state.batches else NO_SEQUENCE,
+        last_sequence=last_sequence,
         last_timestamp=state.last_timestamp,
         coordinator_epoch=COORDINATOR_EPOCH if state.has_marker else NO_COORDINATOR_EPOCH,
         current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
@@ -79,6 +80,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_PRODUCERS,
     describe_producers,
     versions=(0, 0),
-    rights={"TOPIC": "READ"},
+    permissions={"TOPIC": "READ"},
     limits=Limits(SCANS, merges_repeats=True),
 )

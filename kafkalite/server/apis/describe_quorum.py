@@ -85,6 +85,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_QUORUM,
     describe_quorum,
     versions=(0, 2),
-    rights={"CLUSTER": "DESCRIBE"},
+    permissions={"CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS, merges_repeats=True),
 )

@@ -89,6 +89,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_SHARE_GROUP_OFFSETS,
     describe_share_group_offsets,
     versions=(0, 1),
-    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
 )

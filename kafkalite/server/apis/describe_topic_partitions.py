@@ -18,7 +18,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import lookup_code_of
-from kafkalite.server.security.permissions import NOT_ASKED, REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS, OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import READS
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
@@ -70,7 +70,7 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
 def _topic(
     name: str, topic_id: bytes, numbers: Sequence[int], call: Call, code: int = 0
 ) -> DescribeTopicPartitionsResponseTopic:
-    brokers, is_refused = call.brokers, code in (ErrorCode.INVALID_REQUEST, REFUSALS["TOPIC"])
+    brokers, is_refused = call.brokers, code in (ErrorCode.INVALID_REQUEST, AUTHORIZATION_ERRORS["TOPIC"])
     replicas, offline = list(brokers.addresses), brokers.offline
     partitions = [
         DescribeTopicPartitionsResponsePartition(
@@ -82,7 +82,7 @@ def _topic(
     ]  # fmt: skip
     return DescribeTopicPartitionsResponseTopic(
         error_code=code, name=name, topic_id=topic_id, partitions=partitions,
-        topic_authorized_operations=NOT_ASKED if is_refused else call.authorized_operations("TOPIC", name),
+        topic_authorized_operations=OPERATIONS_OMITTED if is_refused else call.authorized_operations("TOPIC", name),
     )  # fmt: skip
 
 
@@ -90,6 +90,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_TOPIC_PARTITIONS,
     describe_topic_partitions,
     versions=(0, 0),
-    rights={"TOPIC": "DESCRIBE"},
+    permissions={"TOPIC": "DESCRIBE"},
     limits=Limits(READS),
 )

@@ -14,7 +14,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
@@ -27,7 +27,7 @@ async def describe_transactions(request: DescribeTransactionsRequest, call: Call
 def _state(name: str, call: Call) -> TransactionState:
     engine = call.broker.engine
     if not call.allows("TRANSACTIONAL_ID", name):
-        return _refused(name, REFUSALS["TRANSACTIONAL_ID"])
+        return _refused(name, AUTHORIZATION_ERRORS["TRANSACTIONAL_ID"])
     found = engine.read(lambda snapshot: read(snapshot, name))
     if found.producer_id < 0:
         return _refused(name, ErrorCode.TRANSACTIONAL_ID_NOT_FOUND if name else ErrorCode.INVALID_REQUEST)
@@ -59,6 +59,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_TRANSACTIONS,
     describe_transactions,
     versions=(0, 0),
-    rights={"TRANSACTIONAL_ID": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    permissions={"TRANSACTIONAL_ID": "DESCRIBE", "TOPIC": "DESCRIBE"},
     limits=Limits(SCANS, merges_repeats=True),
 )

@@ -14,7 +14,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.topics import repeated
+from kafkalite.server.logs.topics import duplicates
 from kafkalite.storage.access.users import credentials, user_names
 from kafkalite.system.loop.threads import SCANS
 
@@ -35,7 +35,7 @@ async def describe_user_scram_credentials(
 def _results(request: DescribeUserScramCredentialsRequest, call: Call) -> list[DescribeUserScramCredentialsResult]:
     call.check("CLUSTER")
     names = dict.fromkeys(user.name for user in request.users or ()) or user_names(call.broker.engine)
-    twice = repeated(user.name for user in request.users or ())
+    twice = duplicates(user.name for user in request.users or ())
     return [_duplicate(name) if name in twice else _described(name, call) for name in names]
 
 
@@ -61,6 +61,6 @@ ENDPOINT = Endpoint(
     DESCRIBE_USER_SCRAM_CREDENTIALS,
     describe_user_scram_credentials,
     versions=(0, 0),
-    rights={"CLUSTER": "DESCRIBE"},
+    permissions={"CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS),
 )

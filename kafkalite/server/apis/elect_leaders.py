@@ -1,4 +1,4 @@
-"""ElectLeaders, versions 0 to 2: every partition has its one replica as its leader, so there is nothing to elect."""
+"""ElectLeaders, versions 0 to 2: one broker leads every partition, so there is nothing to elect."""
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.elect_leaders import (
@@ -49,6 +49,6 @@ ENDPOINT = Endpoint(
     ELECT_LEADERS,
     elect_leaders,
     versions=(0, 2),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(SCANS, merges_repeats=True),
 )

@@ -13,16 +13,16 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
-KNOWS_FENCING: Final = 2
+FIRST_WITH_PRODUCER_FENCED: Final = 2
 FIRST_WITH_EPOCH: Final = 5
 
 
 async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
     """End the transaction, and return the producer id and epoch for the next one."""
-    producer = ProducerOf(request.transactional_id, request.producer_id, request.producer_epoch)
+    producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
     gets_epoch = call.version >= FIRST_WITH_EPOCH
 
     def end() -> TransactionalId:
@@ -32,8 +32,12 @@ async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
     try:
         found = await call.run(end)
     except KafkaliteError as error:
-        return EndTxnResponse(error_code=fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING))
+        return EndTxnResponse(
+            error_code=fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
+        )
     return EndTxnResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
 
 
-ENDPOINT = Endpoint(END_TXN, end_txn, versions=(0, 5), rights={"TRANSACTIONAL_ID": "WRITE"}, limits=Limits(COMMITS))
+ENDPOINT = Endpoint(
+    END_TXN, end_txn, versions=(0, 5), permissions={"TRANSACTIONAL_ID": "WRITE"}, limits=Limits(COMMITS)
+)

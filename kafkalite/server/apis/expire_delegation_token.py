@@ -21,6 +21,6 @@ ENDPOINT = Endpoint(
     EXPIRE_DELEGATION_TOKEN,
     expire_delegation_token,
     versions=(1, 2),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS),
 )

@@ -25,8 +25,8 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.leader_epoch import UNSPECIFIED, mismatch
-from kafkalite.server.logs.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, Wanted
+from kafkalite.server.logs.leader_epoch import UNSPECIFIED, epoch_error_code
+from kafkalite.server.logs.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, FetchRange
 from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
@@ -45,13 +45,13 @@ MAX_LOOP_PARTITIONS: Final = 10
 
 Records that were just appended are in memory, so starting a thread would take longer than the read.
 """
-PAUSE: Final = 0.005
+PAUSE_SECONDS: Final = 0.005
 """Seconds between two reads when there are records, but fewer than the client wants."""
-PAUSE_PER_BATCH: Final = 50e-6
+PAUSE_PER_BATCH_SECONDS: Final = 50e-6
 """A further pause for each partition and batch that the next read visits again."""
 
 
-class _Found(NamedTuple):
+class _ReadResult(NamedTuple):
     """The results in the order of the request: batches, or an error code."""
 
     outcomes: Sequence[FetchedPartition | int]
@@ -74,7 +74,9 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
             break
         with call.stream.cancelable():
             if found.size:
-                await asyncio.sleep(min(PAUSE + PAUSE_PER_BATCH * (count + len(found.ends)), deadline.left()))
+                await asyncio.sleep(
+                    min(PAUSE_SECONDS + PAUSE_PER_BATCH_SECONDS * (count + len(found.ends)), deadline.left())
+                )
             await _wait_for_change(call.broker, found, deadline)
         if len(found.ends) <= MAX_LOOP_PARTITIONS and not found.size and call.broker.can_read():
             found = _read(request, call, SMALL_BYTES)
@@ -92,7 +94,7 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     return FetchResponse(responses=responses)
 
 
-async def _read_in_thread(request: FetchRequest, call: Call) -> _Found:
+async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
     with call.stream.reserving(min(request.max_bytes, MAX_RESPONSE_BYTES, _requested_bytes(request))) as max_bytes:
         return await call.run(_read, request, call, max_bytes)
 
@@ -101,38 +103,41 @@ def _requested_bytes(request: FetchRequest) -> int:
     return sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
 
 
-def _read(request: FetchRequest, call: Call, max_bytes: int) -> _Found:
+def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
     broker = call.broker
     epoch = broker.engine.positions().catalog
-    found = [one for topic in request.topics for one in _wanted(call, topic)]
-    wanted = [one for one in found if isinstance(one, Wanted)]
+    found = [one for topic in request.topics for one in _fetch_ranges(call, topic)]
+    wanted = [one for one in found if isinstance(one, FetchRange)]
     reads_committed = request.isolation_level == READ_COMMITTED
     limit = broker.throttle.max_fetch_bytes(call.client.user, call.client_id, min(request.max_bytes, max_bytes))
     fetched = broker.logs.fetch(wanted, limit, reads_committed=reads_committed)
     results = iter([code_of(one) if isinstance(one, KafkaliteError) else one for one in fetched])
-    outcomes = [next(results) if isinstance(one, Wanted) else one for one in found]
+    outcomes = [next(results) if isinstance(one, FetchRange) else one for one in found]
     batches = [one for one in outcomes if isinstance(one, FetchedPartition)]
     ends = {}
     if len(batches) == len(outcomes):
         ends = {
             one.topic.log_id(one.partition): batch.high_watermark for one, batch in zip(wanted, batches, strict=True)
         }
-    return _Found(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, epoch)
+    return _ReadResult(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, epoch)
 
 
-def _wanted(call: Call, topic: FetchTopic) -> list[Wanted | int]:
-    codes = [mismatch(max(one.current_leader_epoch, UNSPECIFIED), call.broker.leader_epoch) for one in topic.partitions]
+def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
+    codes = [
+        epoch_error_code(max(one.current_leader_epoch, UNSPECIFIED), call.broker.leader_epoch)
+        for one in topic.partitions
+    ]
     try:
         found = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:
         return [code or code_of(error) for code in codes]
     return [
-        code or Wanted(found, one.partition, one.fetch_offset, one.partition_max_bytes)
+        code or FetchRange(found, one.partition, one.fetch_offset, one.partition_max_bytes)
         for code, one in zip(codes, topic.partitions, strict=True)
     ]
 
 
-async def _wait_for_change(broker: Broker, found: _Found, deadline: Deadline) -> None:
+async def _wait_for_change(broker: Broker, found: _ReadResult, deadline: Deadline) -> None:
     """Return when a log has grown, a topic was changed, or the deadline has passed."""
     engine = broker.engine
 
@@ -170,7 +175,7 @@ ENDPOINT = Endpoint(
     FETCH,
     fetch,
     versions=(4, 18),
-    rights={"TOPIC": "READ"},
+    permissions={"TOPIC": "READ"},
     limits=Limits(READS, merges_repeats=True),
     quota=CONSUMER,
     is_long_poll=True,

@@ -57,6 +57,6 @@ ENDPOINT = Endpoint(
     FIND_COORDINATOR,
     find_coordinator,
     versions=(0, 6),
-    rights={"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"},
     limits=Limits(READS),
 )

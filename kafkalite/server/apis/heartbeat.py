@@ -5,7 +5,7 @@ from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest, Heart
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.groups.classic_events import Heartbeat, HeartbeatResult
+from kafkalite.server.groups.classic_events import ClassicHeartbeat, HeartbeatResult
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.system.loop.threads import READS
 
@@ -15,7 +15,9 @@ async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
     try:
         result: HeartbeatResult = await call.send_to_group(
             request.group_id,
-            lambda answer: Heartbeat(answer, request.member_id, request.generation_id, request.group_instance_id),
+            lambda answer: ClassicHeartbeat(
+                answer, request.member_id, request.generation_id, request.group_instance_id
+            ),
         )
     except KafkaliteError as error:
         return HeartbeatResponse(error_code=code_of(error))
@@ -26,6 +28,6 @@ ENDPOINT = Endpoint(
     HEARTBEAT,
     heartbeat,
     versions=(0, 4),
-    rights={"GROUP": "READ"},
+    permissions={"GROUP": "READ"},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
 )

@@ -39,7 +39,7 @@ ENDPOINT = Endpoint(
     INCREMENTAL_ALTER_CONFIGS,
     incremental_alter_configs,
     versions=(0, 1),
-    rights={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    permissions={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
     is_forwarded=True,
 )

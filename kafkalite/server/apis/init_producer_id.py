@@ -17,7 +17,7 @@ from kafkalite.server.error_code import RefusalError, fencing_code_of
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.system.loop.threads import READS
 
-KNOWS_FENCING: Final = 4
+FIRST_WITH_PRODUCER_FENCED: Final = 4
 
 
 async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitProducerIdResponse:
@@ -36,7 +36,7 @@ async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitPr
     try:
         found = await call.write(call.broker.transactions.claim, name, timeout_ms, claimed)
     except KafkaliteError as error:
-        code = fencing_code_of(error, knows_fencing=call.version >= KNOWS_FENCING)
+        code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
     return InitProducerIdResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
 
@@ -50,7 +50,7 @@ def _refusal(name: str | None, call: Call) -> int:
         if name is not None:
             call.check("TRANSACTIONAL_ID", name)
         elif call.allows("CLUSTER") or not call.broker.authorizer.rules().allows_some(
-            call.client, call.rights["TOPIC"], "TOPIC"
+            call.client, call.permissions["TOPIC"], "TOPIC"
         ):
             call.check("CLUSTER")
     except RefusalError as error:
@@ -62,6 +62,6 @@ ENDPOINT = Endpoint(
     INIT_PRODUCER_ID,
     init_producer_id,
     versions=(0, 5),
-    rights={"TRANSACTIONAL_ID": "WRITE", "CLUSTER": "IDEMPOTENT_WRITE", "TOPIC": "WRITE"},
+    permissions={"TRANSACTIONAL_ID": "WRITE", "CLUSTER": "IDEMPOTENT_WRITE", "TOPIC": "WRITE"},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
 )

@@ -7,7 +7,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.groups.classic_events import Join, Joined, Protocol
+from kafkalite.server.groups.classic_events import AssignmentProtocol, ClassicJoin, JoinResult
 from kafkalite.server.groups.classic_groups import new_member_id
 from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
 from kafkalite.system.loop.threads import READS
@@ -16,12 +16,12 @@ from kafkalite.system.loop.threads import READS
 async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:
     """Since version 4 a new member is given its id first, and joins again with it (KIP-394)."""
     version = call.version
-    protocols = tuple(Protocol(one.name, bytes(one.metadata)) for one in request.protocols)
+    protocols = tuple(AssignmentProtocol(one.name, bytes(one.metadata)) for one in request.protocols)
     try:
         _check_session_timeout(request, call)
-        joined: Joined = await call.send_to_group(
+        joined: JoinResult = await call.send_to_group(
             request.group_id,
-            lambda answer: Join(
+            lambda answer: ClassicJoin(
                 answer, request.member_id, new_member_id(call.client_id), request.protocol_type, protocols,
                 request.session_timeout_ms, request.rebalance_timeout_ms if version else request.session_timeout_ms,
                 request.group_instance_id, call.client_id, call.client_host,
@@ -63,6 +63,6 @@ ENDPOINT = Endpoint(
     JOIN_GROUP,
     join_group,
     versions=(0, 9),
-    rights={"GROUP": "READ"},
+    permissions={"GROUP": "READ"},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
 )

@@ -11,7 +11,7 @@ from kafkalite.protocol.apis.leave_group import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
-from kafkalite.server.groups.classic_events import Leave, Leaving, Left
+from kafkalite.server.groups.classic_events import ClassicLeave, LeaveResult, LeavingMember
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.system.loop.threads import READS
 
@@ -20,9 +20,9 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
     """An administrator may remove a static member by its instance id alone."""
     has_several = call.version >= 3
     members = request.members if has_several else (MemberIdentity(member_id=request.member_id),)
-    leaving = tuple(Leaving(one.member_id, one.group_instance_id) for one in members)
+    leaving = tuple(LeavingMember(one.member_id, one.group_instance_id) for one in members)
     try:
-        left: Left = await call.send_to_group(request.group_id, lambda answer: Leave(answer, leaving))
+        left: LeaveResult = await call.send_to_group(request.group_id, lambda answer: ClassicLeave(answer, leaving))
     except KafkaliteError as error:
         return LeaveGroupResponse(error_code=coordinator_code_of(error))
     outcomes = [
@@ -33,5 +33,9 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
 
 
 ENDPOINT = Endpoint(
-    LEAVE_GROUP, leave_group, versions=(0, 5), rights={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES)
+    LEAVE_GROUP,
+    leave_group,
+    versions=(0, 5),
+    permissions={"GROUP": "READ"},
+    limits=Limits(READS, max_items=MAX_ENTRIES),
 )

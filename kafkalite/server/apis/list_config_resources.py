@@ -43,6 +43,6 @@ ENDPOINT = Endpoint(
     LIST_CONFIG_RESOURCES,
     list_config_resources,
     versions=(0, 1),
-    rights={"CLUSTER": "DESCRIBE_CONFIGS"},
+    permissions={"CLUSTER": "DESCRIBE_CONFIGS"},
     limits=Limits(SCANS, max_items=MAX_FILTERS),
 )

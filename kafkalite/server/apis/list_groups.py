@@ -55,6 +55,6 @@ ENDPOINT = Endpoint(
     LIST_GROUPS,
     list_groups,
     versions=(0, 5),
-    rights={"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_FILTERS),
 )

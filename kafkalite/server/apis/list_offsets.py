@@ -21,7 +21,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.leader_epoch import mismatch
+from kafkalite.server.logs.leader_epoch import epoch_error_code
 from kafkalite.server.logs.partition_log import EARLIEST, GREATEST_TIMESTAMP, LATEST
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import READS, SCANS
@@ -55,7 +55,7 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     reads_committed = request.isolation_level == READ_COMMITTED
     refusal = 0
     try:
-        call.broker.prove_leadership()
+        call.broker.verify_leadership()
     except NotLeaderError as error:
         refusal = code_of(error)
     cpu_end = clock.thread_cpu_seconds() + MAX_SEARCH_SECONDS
@@ -81,7 +81,7 @@ def _one(
     name: str, wanted: ListOffsetsPartition, call: Call, reads_committed: bool, cpu_end: float
 ) -> ListOffsetsPartitionResponse:
     number, timestamp_ms = wanted.partition_index, wanted.timestamp
-    code = mismatch(wanted.current_leader_epoch, call.broker.leader_epoch)
+    code = epoch_error_code(wanted.current_leader_epoch, call.broker.leader_epoch)
     if not code and timestamp_ms not in BOUNDS and clock.thread_cpu_seconds() > cpu_end:
         code = ErrorCode.REQUEST_TIMED_OUT
     if timestamp_ms < 0 and call.version < FIRST_VERSIONS.get(timestamp_ms, call.version + 1):
@@ -104,4 +104,6 @@ def _one(
     )  # fmt: skip
 
 
-ENDPOINT = Endpoint(LIST_OFFSETS, list_offsets, versions=(1, 11), rights={"TOPIC": "DESCRIBE"}, limits=Limits(READS))
+ENDPOINT = Endpoint(
+    LIST_OFFSETS, list_offsets, versions=(1, 11), permissions={"TOPIC": "DESCRIBE"}, limits=Limits(READS)
+)

@@ -8,7 +8,7 @@ from kafkalite.protocol.apis.list_partition_reassignments import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
@@ -17,13 +17,15 @@ async def list_partition_reassignments(
 ) -> ListPartitionReassignmentsResponse:
     """Return an empty list."""
     is_allowed = await call.run(call.allows, "CLUSTER")
-    return ListPartitionReassignmentsResponse(error_code=0 if is_allowed else REFUSALS["CLUSTER"], topics=())
+    return ListPartitionReassignmentsResponse(
+        error_code=0 if is_allowed else AUTHORIZATION_ERRORS["CLUSTER"], topics=()
+    )
 
 
 ENDPOINT = Endpoint(
     LIST_PARTITION_REASSIGNMENTS,
     list_partition_reassignments,
     versions=(0, 0),
-    rights={"CLUSTER": "DESCRIBE"},
+    permissions={"CLUSTER": "DESCRIBE"},
     limits=Limits(SCANS),
 )

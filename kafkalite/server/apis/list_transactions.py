@@ -57,6 +57,6 @@ ENDPOINT = Endpoint(
     LIST_TRANSACTIONS,
     list_transactions,
     versions=(0, 2),
-    rights={"TRANSACTIONAL_ID": "DESCRIBE"},
+    permissions={"TRANSACTIONAL_ID": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_FILTERS),
 )

@@ -94,7 +94,7 @@ ENDPOINT = Endpoint(
     LOOKUP,
     lookup,
     versions=(0, 0),
-    rights={"TOPIC": "READ"},
+    permissions={"TOPIC": "READ"},
     limits=Limits(READS, max_items=MAX_FILTERS),
     quota=CONSUMER,
 )

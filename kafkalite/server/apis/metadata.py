@@ -30,7 +30,7 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.forwarding import forward
 from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
-from kafkalite.server.security.permissions import NOT_ASKED
+from kafkalite.server.security.permissions import OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import COMMITS, READS
 
 FIRST_WITHOUT_NAME: Final = 12
@@ -57,9 +57,9 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
         response: MetadataResponse | None = await forward(METADATA, request, call)
         if response is not None:
             return response
-    rights = NOT_ASKED
+    operations = OPERATIONS_OMITTED
     if request.include_cluster_authorized_operations:
-        rights = await call.run(call.authorized_operations, "CLUSTER")
+        operations = await call.run(call.authorized_operations, "CLUSTER")
     brokers = call.brokers_to_announce()
     return MetadataResponse(
         brokers=[
@@ -69,7 +69,7 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
         cluster_id=call.broker.cluster_id,
         controller_id=brokers.leader,
         topics=topics,
-        cluster_authorized_operations=rights,
+        cluster_authorized_operations=operations,
     )
 
 
@@ -108,15 +108,15 @@ def _topics(
 ) -> Sequence[MetadataResponseTopic]:
     brokers = call.brokers
 
-    def rights(topic: TopicState) -> int:
+    def operations(topic: TopicState) -> int:
         is_requested = request.include_topic_authorized_operations
-        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else NOT_ASKED
+        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else OPERATIONS_OMITTED
 
     named = request.topics
     if named is None or (not named and not call.version):
         allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
         if call.injection is None:
-            return [_described(topic, brokers, rights(topic)) for topic in allowed]
+            return [_described(topic, brokers, operations(topic)) for topic in allowed]
         named = [MetadataRequestTopic(name=topic.name) for topic in allowed]
     may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]
     found, seen = [], set()
@@ -125,7 +125,7 @@ def _topics(
             topic = _find(wanted, call, errors, may_create=may_create)
             if topic.topic_id not in seen:  # its id may come with any name
                 seen.add(topic.topic_id)
-                found.append(_described(topic, brokers, rights(topic)))
+                found.append(_described(topic, brokers, operations(topic)))
         except KafkaliteError as error:
             code = (
                 ErrorCode.LEADER_NOT_AVAILABLE
@@ -154,7 +154,7 @@ def _find(
     raise errors.get(wanted.name) or RefusalError(ErrorCode.LEADER_NOT_AVAILABLE, "the topic is being created")
 
 
-def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResponseTopic:
+def _described(topic: TopicState, brokers: Brokers, operations: int) -> MetadataResponseTopic:
     replicas, offline = list(brokers.addresses), brokers.offline
     code = ErrorCode.LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
     partitions = [
@@ -169,10 +169,10 @@ def _described(topic: TopicState, brokers: Brokers, rights: int) -> MetadataResp
         name=topic.name,
         topic_id=topic.topic_id,
         partitions=partitions,
-        topic_authorized_operations=rights,
+        topic_authorized_operations=operations,
     )
 
 
 ENDPOINT = Endpoint(
-    METADATA, metadata, versions=(0, 13), rights={"TOPIC": "DESCRIBE"}, limits=Limits(READS, merges_repeats=True)
+    METADATA, metadata, versions=(0, 13), permissions={"TOPIC": "DESCRIBE"}, limits=Limits(READS, merges_repeats=True)
 )

@@ -21,9 +21,9 @@ from kafkalite.protocol.apis.offset_commit import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.groups.coordinator import Groups
+from kafkalite.server.groups.coordinator import GroupsByProtocol
 from kafkalite.server.limits import Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_MEMBER_EPOCH = 9
@@ -42,12 +42,12 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
     }
     member = request.member_id, request.generation_id_or_member_epoch, request.group_instance_id
 
-    def commit(groups: Groups) -> Mapping[TopicPartition, int]:
+    def commit(groups: GroupsByProtocol) -> Mapping[TopicPartition, int]:
         groups.check_commit(request.group_id, *member[:2], is_old=call.version < FIRST_WITH_MEMBER_EPOCH)
         return groups.of(request.group_id, request.member_id).commit(request.group_id, offsets, *member)
 
     try:
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
         codes = dict.fromkeys(offsets, code_of(error))
@@ -59,7 +59,7 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
 def _names(request: OffsetCommitRequest, call: Call) -> list[str | int]:
     """Return the name, or an error code, for each topic."""
     if not call.allows("GROUP", request.group_id):
-        return [REFUSALS["GROUP"]] * len(request.topics)
+        return [AUTHORIZATION_ERRORS["GROUP"]] * len(request.topics)
     return [_name_of(topic, call) for topic in request.topics]
 
 
@@ -85,5 +85,5 @@ def _response(
 
 
 ENDPOINT = Endpoint(
-    OFFSET_COMMIT, offset_commit, versions=(2, 10), rights={"GROUP": "READ", "TOPIC": "READ"}, limits=Limits(READS)
+    OFFSET_COMMIT, offset_commit, versions=(2, 10), permissions={"GROUP": "READ", "TOPIC": "READ"}, limits=Limits(READS)
 )

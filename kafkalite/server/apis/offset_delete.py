@@ -23,7 +23,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
-from kafkalite.server.groups.coordinator import Groups
+from kafkalite.server.groups.coordinator import GroupsByProtocol
 from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import MAINTENANCE
 
@@ -56,7 +56,7 @@ async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDelet
 def _checked(request: OffsetDeleteRequest, call: Call) -> dict[TopicPartition, int]:
     """Return each partition with an error code if it is forbidden or unknown, or else with 0."""
     call.check("GROUP", request.group_id)
-    call.broker.check_coordinates()
+    call.broker.check_is_coordinator()
     check_group_id(request.group_id)
     codes = {TopicPartition(topic.name, one.partition_index): 0 for topic in request.topics for one in topic.partitions}
     for topic_partition in codes:
@@ -67,7 +67,7 @@ def _checked(request: OffsetDeleteRequest, call: Call) -> dict[TopicPartition, i
     return codes
 
 
-def _delete(group_id: str, wanted: Sequence[TopicPartition], call: Call, groups: Groups) -> set[str]:
+def _delete(group_id: str, wanted: Sequence[TopicPartition], call: Call, groups: GroupsByProtocol) -> set[str]:
     """Delete the offsets in the groups' thread, so that no client joins meanwhile. Return the subscribed topics."""
     if groups.classic.type_of(group_id) in (None, "Share"):
         raise group_not_found(group_id)
@@ -89,6 +89,6 @@ ENDPOINT = Endpoint(
     OFFSET_DELETE,
     offset_delete,
     versions=(0, 0),
-    rights={"GROUP": "DELETE", "TOPIC": "READ"},
+    permissions={"GROUP": "DELETE", "TOPIC": "READ"},
     limits=Limits(MAINTENANCE),
 )

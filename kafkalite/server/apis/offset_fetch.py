@@ -28,7 +28,7 @@ from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import READS, SCANS
 
-NOTHING = Committed(-1)
+NO_COMMITTED_OFFSET = Committed(-1)
 UNSTABLE = Committed(-1)
 MAX_RESPONSE_BYTES = 64 << 20
 """Memory of the offsets in one response. Further groups get a retriable error, and the client retries them."""
@@ -69,18 +69,18 @@ def _group(
 ) -> OffsetFetchResponseGroup:
     try:
         call.check("GROUP", group_id)
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         call.broker.coordinator.groups.consumer.refuse_stale(group_id, member_id or "", epoch)
         unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end at any time
         offsets = read_offsets(call.broker.engine, group_id)
         offsets |= {one: UNSTABLE for one in unstable if topics is not None or one in offsets}
     except KafkaliteError as error:
         return OffsetFetchResponseGroup(group_id=group_id, topics=(), error_code=code_of(error))
-    found = _all(offsets, call) if topics is None else [_wanted(topic, offsets, call) for topic in topics]
+    found = _all(offsets, call) if topics is None else [_requested_topic(topic, offsets, call) for topic in topics]
     return OffsetFetchResponseGroup(group_id=group_id, topics=found)
 
 
-def _wanted(
+def _requested_topic(
     topic: OffsetFetchRequestTopic, offsets: Mapping[TopicPartition, Committed], call: Call
 ) -> OffsetFetchResponseTopic:
     name, code = topic.name, 0
@@ -92,7 +92,11 @@ def _wanted(
     except KafkaliteError as error:
         code = code_of(error)
     partitions = [
-        _partition(number, NOTHING if code else offsets.get(TopicPartition(name, number), NOTHING), code)
+        _partition(
+            number,
+            NO_COMMITTED_OFFSET if code else offsets.get(TopicPartition(name, number), NO_COMMITTED_OFFSET),
+            code,
+        )
         for number in topic.partition_indexes
     ]
     return OffsetFetchResponseTopic(name=name, topic_id=topic.topic_id, partitions=partitions)
@@ -122,6 +126,6 @@ ENDPOINT = Endpoint(
     OFFSET_FETCH,
     offset_fetch,
     versions=(1, 10),
-    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
     limits=Limits(READS, merges_repeats=True),
 )

@@ -14,7 +14,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.leader_epoch import end_of, mismatch
+from kafkalite.server.logs.leader_epoch import epoch_end_offset, epoch_error_code
 from kafkalite.system.loop.threads import READS
 
 
@@ -33,7 +33,7 @@ def _handle(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeader
 
 def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOffset:
     broker, number, epoch = call.broker, wanted.partition, wanted.leader_epoch
-    code = mismatch(wanted.current_leader_epoch, broker.leader_epoch)
+    code = epoch_error_code(wanted.current_leader_epoch, broker.leader_epoch)
     if code == ErrorCode.NOT_LEADER_OR_FOLLOWER:
         return EpochEndOffset(error_code=code, partition=number)
     try:
@@ -41,7 +41,7 @@ def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOff
         topic.log_id(number)
         if code or not 0 <= epoch <= broker.leader_epoch:
             return EpochEndOffset(error_code=code, partition=number)
-        end = end_of(broker.engine, topic, number, epoch)
+        end = epoch_end_offset(broker.engine, topic, number, epoch)
     except KafkaliteError as error:
         return EpochEndOffset(error_code=code_of(error), partition=number)
     return EpochEndOffset(error_code=0, partition=number, leader_epoch=epoch, end_offset=end)
@@ -51,6 +51,6 @@ ENDPOINT = Endpoint(
     OFFSET_FOR_LEADER_EPOCH,
     offset_for_leader_epoch,
     versions=(2, 4),
-    rights={"TOPIC": "DESCRIBE"},
+    permissions={"TOPIC": "DESCRIBE"},
     limits=Limits(READS, merges_repeats=True),
 )

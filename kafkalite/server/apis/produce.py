@@ -43,7 +43,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of
 from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
-from kafkalite.server.logs.partition_log import Appended, Produced, WouldWaitError, check_all, check_quickly
+from kafkalite.server.logs.partition_log import Appended, ProducedBatch, WouldWaitError, check_all, check_quickly
 from kafkalite.server.logs.produce_rules import RefusedRecordsError, check_replicas
 from kafkalite.server.logs.producer_order import Sequenced
 from kafkalite.storage.access.quotas import PRODUCER
@@ -52,7 +52,7 @@ from kafkalite.system.loop.threads import READS, SCANS
 ALL: Final = -1
 FIRST_WITH_BATCHES: Final = 3
 FIRST_ABORTABLE: Final = 11
-FIRST_THAT_ADDS: Final = 12
+FIRST_WITH_IMPLICIT_ADD: Final = 12
 FIRST_WITH_IDS: Final = 13
 INLINE_BYTES: Final = 32 * 1024
 """Batches up to this size are usually checked in the event loop: that takes less time than a thread would."""
@@ -66,7 +66,7 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     await broker.until_readable()
     refusal = _refusal(request, call)
     found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request)]
-    batches = await _checked([one for one in found if isinstance(one, Produced)], call)
+    batches = await _checked([one for one in found if isinstance(one, ProducedBatch)], call)
     appending = _append(batches, call)
 
     async def response() -> ProduceResponse | None:
@@ -77,12 +77,14 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
         reached = list(map(_reached_log, batches, outcomes))
         starts = iter(broker.logs.log_start_offsets(compress(batches, reached)))
         results = ((one, next(starts) if has_start else -1) for one, has_start in zip(outcomes, reached, strict=True))
-        return _response(request, [next(results) if isinstance(one, Produced) else (one, -1) for one in found], call)
+        return _response(
+            request, [next(results) if isinstance(one, ProducedBatch) else (one, -1) for one in found], call
+        )
 
     return response
 
 
-def _append(batches: Sequence[Produced], call: Call) -> "asyncio.Future[Any]":
+def _append(batches: Sequence[ProducedBatch], call: Call) -> "asyncio.Future[Any]":
     """Start the append. For one small batch without a flush, switching threads costs more than appending."""
     broker, size = call.broker, sum(len(one.batch) for one in batches)
     is_quick = len(batches) == 1 and size <= INLINE_BYTES and not batches[0].topic.has_append_rules
@@ -99,7 +101,7 @@ def _append(batches: Sequence[Produced], call: Call) -> "asyncio.Future[Any]":
 
 
 def _confirmed(
-    batch: Produced, outcome: Appended | KafkaliteError, request: ProduceRequest, call: Call
+    batch: ProducedBatch, outcome: Appended | KafkaliteError, request: ProduceRequest, call: Call
 ) -> Appended | KafkaliteError:
     """Return an append's outcome, or an error if a required replica fell out of sync in the meantime."""
     if batch.topic.has_append_rules and request.acks == ALL and isinstance(outcome, Appended):
@@ -110,7 +112,7 @@ def _confirmed(
     return outcome
 
 
-async def _checked(batches: Sequence[Produced], call: Call) -> list[Produced]:
+async def _checked(batches: Sequence[ProducedBatch], call: Call) -> list[ProducedBatch]:
     """Check the records here, and not in the thread that appends for all producers."""
     if sum(len(one.batch) for one in batches) <= INLINE_BYTES and (found := check_quickly(batches)) is not None:
         return found
@@ -158,7 +160,7 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 
 def _produced(
     call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, request: ProduceRequest
-) -> Sequence[Produced | KafkaliteError]:
+) -> Sequence[ProducedBatch | KafkaliteError]:
     principal = call.client.principal
     if refusal is None:
         try:
@@ -166,14 +168,14 @@ def _produced(
                 check_name(topic.name)
             if call.version >= FIRST_WITH_IDS and topic.topic_id == NO_UUID:
                 raise UnknownTopicIdError("the topic id is zero: use the one from the topic's metadata")
-            found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_THAT_ADDS
+            found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_WITH_IMPLICIT_ADD
             if found.has_append_rules and request.acks == ALL and call.broker.is_coordinator:
                 check_replicas(found, len(call.brokers.in_sync))
         except KafkaliteError as error:
             refusal = error
         else:
             return [
-                Produced(found, one.index, one.records or b"", request.transactional_id, may_begin, principal)
+                ProducedBatch(found, one.index, one.records or b"", request.transactional_id, may_begin, principal)
                 for one in topic.partition_data
             ]
     with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there
@@ -185,7 +187,7 @@ def _produced(
     return [refusal] * len(topic.partition_data)
 
 
-def _reached_log(batch: Produced, outcome: Appended | KafkaliteError) -> bool:
+def _reached_log(batch: ProducedBatch, outcome: Appended | KafkaliteError) -> bool:
     """Return whether the log itself accepted or refused a batch. Then the response has the log start offset."""
     if isinstance(outcome, (InvalidProducerEpochError, TransactionStateError)):
         return not batch.is_transactional
@@ -215,7 +217,7 @@ ENDPOINT = Endpoint(
     PRODUCE,
     produce,
     versions=(0, 13),
-    rights={"TOPIC": "WRITE", "TRANSACTIONAL_ID": "WRITE"},
+    permissions={"TOPIC": "WRITE", "TRANSACTIONAL_ID": "WRITE"},
     limits=Limits(READS, max_items=MAX_PRODUCE_ITEMS, max_bytes=None),
     quota=PRODUCER,
     is_pipelined=True,

@@ -21,6 +21,6 @@ ENDPOINT = Endpoint(
     RENEW_DELEGATION_TOKEN,
     renew_delegation_token,
     versions=(1, 2),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS),
 )

@@ -36,7 +36,7 @@ ENDPOINT = Endpoint(
     SASL_AUTHENTICATE,
     sasl_authenticate,
     versions=(0, 2),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
     needs_login=False,
 )

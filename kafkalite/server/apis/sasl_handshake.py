@@ -28,7 +28,7 @@ ENDPOINT = Endpoint(
     SASL_HANDSHAKE,
     sasl_handshake,
     versions=(0, 1),
-    rights={},
+    permissions={},
     limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
     needs_login=False,
 )

@@ -43,7 +43,7 @@ from kafkalite.protocol.apis.share import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of
-from kafkalite.server.groups.share_groups import Attached
+from kafkalite.server.groups.share_groups import AttachedMember
 from kafkalite.server.limits import Limits
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
@@ -70,7 +70,7 @@ async def share(request: ShareRequest, call: Call) -> ShareResponse:
             case ShareAction.JOIN:
                 config = await call.run(_config, request, call)
                 member = LocalShareMember(call.broker.engine, config, call.client_id)
-                await call.broker.share_groups.attach(Attached(member, config, call.stream))
+                await call.broker.share_groups.attach(AttachedMember(member, config, call.stream))
                 return ShareResponse(member_id=member.member_id)
             case ShareAction.EXCHANGE:
                 return await _exchange(request, call)
@@ -103,7 +103,7 @@ def _config(request: ShareRequest, call: Call) -> ShareConfig:
     return ShareConfig(request.group_id, sources, settings.max_delivery_count, settings.acquire_timeout_ms, dead_letter)
 
 
-def _attached(request: ShareRequest, call: Call) -> Attached:
+def _attached(request: ShareRequest, call: Call) -> AttachedMember:
     """Return the request's member, if the client is still authorized to use its topics."""
     attached = call.broker.share_groups.attached.get((request.group_id, request.member_id))
     if attached is None or (request.action == ShareAction.EXCHANGE and attached.stream is not call.stream):
@@ -226,7 +226,12 @@ def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
     if request.action == ShareAction.DESCRIBE:
         return ShareResponse(partitions=[_partition_state(one) for one in member.describe()])
     found = member.lag() if request.action == ShareAction.LAG else member.end_offsets()
-    return ShareResponse(numbers=[PartitionNumber(topic=one[0], partition=one[1], number=found[one]) for one in found])
+    return ShareResponse(
+        numbers=[
+            PartitionNumber(topic=topic, partition=partition, number=number)
+            for (topic, partition), number in found.items()
+        ]
+    )
 
 
 def _partition_state(state: Mapping[str, Any]) -> PartitionState:
@@ -247,7 +252,7 @@ ENDPOINT = Endpoint(
     SHARE,
     share,
     versions=(0, 0),
-    rights={"GROUP": "READ", "TOPIC": "READ"},
+    permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(COMMITS),
     quota=CONSUMER,
     is_long_poll=True,

@@ -49,6 +49,6 @@ ENDPOINT = Endpoint(
     SHARE_ACKNOWLEDGE,
     share_acknowledge,
     versions=(1, 2),
-    rights={"GROUP": "READ", "TOPIC": "READ"},
+    permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(COMMITS),
 )

@@ -85,7 +85,7 @@ async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchRespo
         if request.share_session_epoch == CLOSE:
             await call.broker.share_groups.end(session)
         elif not request.is_renew_ack:
-            found = await _take(request, session, call)
+            found = await _acquire(request, session, call)
     except KafkaliteError as error:
         return ShareFetchResponse(error_code=code_of(error), error_message=str(error))
     listed = session.partition_ids if request.share_session_epoch == OPEN else by_partition
@@ -169,7 +169,7 @@ async def _session(request: ShareFetchRequest, call: Call, *, has_acknowledgemen
     return session
 
 
-async def _take(request: ShareFetchRequest, session: ShareSession, call: Call) -> Acquisition:
+async def _acquire(request: ShareFetchRequest, session: ShareSession, call: Call) -> Acquisition:
     """Acquire records, waiting for some if there are none."""
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
     max_bytes = call.broker.throttle.max_fetch_bytes(
@@ -180,7 +180,7 @@ async def _take(request: ShareFetchRequest, session: ShareSession, call: Call) -
     while True:
         with call.stream.reserving(max_bytes) as size:
             found: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
-        if call.stream.is_over and session.stream is call.stream:  # otherwise the client has reconnected
+        if call.stream.is_ended and session.stream is call.stream:  # otherwise the client has reconnected
             await call.broker.share_groups.end(session)
         if found.taken or deadline.passed():
             return found
@@ -263,7 +263,7 @@ ENDPOINT = Endpoint(
     SHARE_FETCH,
     share_fetch,
     versions=(1, 2),
-    rights={"GROUP": "READ", "TOPIC": "READ"},
+    permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(COMMITS),
     quota=CONSUMER,
     is_long_poll=True,

@@ -18,7 +18,7 @@ from kafkalite.protocol.apis.share_group_describe import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.groups.share_member import chosen_id
+from kafkalite.server.groups.share_member import client_member_id
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.system.loop.threads import SCANS
 
@@ -38,7 +38,7 @@ def share_group(call: Call, group_id: str) -> GroupInfo:
     Raises `GroupNotFoundError`, also for a group of another type, `InvalidGroupIdError` or `RefusalError`.
     """
     call.check("GROUP", group_id)
-    call.broker.check_coordinates()
+    call.broker.check_is_coordinator()
     info = describe_group(call.broker.engine, group_id)
     if info.type != "Share":
         raise GroupNotFoundError(f"the group {group_id!r} is not a share group")
@@ -66,7 +66,7 @@ def _member(group_id: str, member: GroupMember, call: Call) -> Member:
         TopicPartitions(topic_id=call.topic(name).topic_id, topic_name=name, partitions=numbers)
         for name, numbers in partitions.items()
     ]
-    member_id = member.member_id if member.host == LOCAL_HOST else chosen_id(member.member_id)
+    member_id = member.member_id if member.host == LOCAL_HOST else client_member_id(member.member_id)
     epoch, names = member.epoch, sorted(partitions)
     if session := call.broker.share_groups.session(group_id, member_id):
         epoch, names = session.member_epoch, [name for name in session.topics if call.allows("TOPIC", name)]
@@ -81,6 +81,6 @@ ENDPOINT = Endpoint(
     SHARE_GROUP_DESCRIBE,
     share_group_describe,
     versions=(1, 1),
-    rights={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
     limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
 )

@@ -24,7 +24,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
     groups, names = call.broker.share_groups, (request.group_id, request.member_id)
     try:
         call.check("GROUP", request.group_id)
-        call.broker.check_coordinates()
+        call.broker.check_is_coordinator()
         await _validate(request, call)
         if request.member_epoch == LEAVE:
             await groups.leave(*names)
@@ -34,7 +34,7 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
         if request.member_epoch == JOIN:
             session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
         else:
-            session = await groups.beat(*names, request.member_epoch, topics, call.stream)
+            session = await groups.heartbeat(*names, request.member_epoch, topics, call.stream)
         await groups.assign(session, call.topic)
         settings = await call.broker.group_config(request.group_id)
         session.timeout_ms = settings["share_session_timeout_ms"]
@@ -72,6 +72,6 @@ ENDPOINT = Endpoint(
     SHARE_GROUP_HEARTBEAT,
     share_group_heartbeat,
     versions=(1, 1),
-    rights={"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    permissions={"GROUP": "READ", "TOPIC": "DESCRIBE"},
     limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
 )

@@ -8,7 +8,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.groups.classic_events import Sync, Synced
+from kafkalite.server.groups.classic_events import ClassicSync, SyncResult
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.system.loop.threads import READS
 
@@ -19,16 +19,16 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
     """Only the leader's request has assignments."""
     assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
 
-    def event(answer: Hashable) -> Sync:
+    def event(answer: Hashable) -> ClassicSync:
         if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
             raise RefusalError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
-        return Sync(
+        return ClassicSync(
             answer, request.member_id, request.generation_id, assignments, request.group_instance_id,
             request.protocol_type, request.protocol_name,
         )  # fmt: skip
 
     try:
-        synced: Synced = await call.send_to_group(request.group_id, event)
+        synced: SyncResult = await call.send_to_group(request.group_id, event)
     except KafkaliteError as error:
         return SyncGroupResponse(error_code=code_of(error), assignment=b"")
     return SyncGroupResponse(
@@ -40,5 +40,5 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
 
 
 ENDPOINT = Endpoint(
-    SYNC_GROUP, sync_group, versions=(0, 5), rights={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES)
+    SYNC_GROUP, sync_group, versions=(0, 5), permissions={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES)
 )

@@ -20,13 +20,13 @@ from kafkalite.protocol.apis.txn_offset_commit import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of, fencing_code_of
-from kafkalite.server.groups.coordinator import Groups
+from kafkalite.server.groups.coordinator import GroupsByProtocol
 from kafkalite.server.limits import Limits
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import READS
 
 FIRST_ABORTABLE: Final = 4
-FIRST_THAT_ADDS: Final = 5
+FIRST_WITH_IMPLICIT_ADD: Final = 5
 
 
 async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnOffsetCommitResponse:
@@ -38,11 +38,15 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
         for topic in request.topics
         for one in topic.partitions
     }
-    producer = ProducerOf(request.transactional_id, request.producer_id, request.producer_epoch)
+    producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
     member = request.member_id, request.generation_id, request.group_instance_id
-    group_id, may_begin, transactions = request.group_id, call.version >= FIRST_THAT_ADDS, call.broker.transactions
+    group_id, may_begin, transactions = (
+        request.group_id,
+        call.version >= FIRST_WITH_IMPLICIT_ADD,
+        call.broker.transactions,
+    )
 
-    def commit(groups: Groups) -> Mapping[TopicPartition, int]:
+    def commit(groups: GroupsByProtocol) -> Mapping[TopicPartition, int]:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
         call.check("GROUP", group_id)
         if not request.transactional_id:
@@ -60,7 +64,7 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     try:
         codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
-        code = fencing_code_of(error, knows_fencing=False)
+        code = fencing_code_of(error, has_producer_fenced=False)
         codes = dict.fromkeys(offsets, abortable(code) if call.version >= FIRST_ABORTABLE else code)
     topics = [
         TxnOffsetCommitResponseTopic(
@@ -93,6 +97,6 @@ ENDPOINT = Endpoint(
     TXN_OFFSET_COMMIT,
     txn_offset_commit,
     versions=(0, 5),
-    rights={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ", "TOPIC": "READ"},
+    permissions={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(READS),
 )

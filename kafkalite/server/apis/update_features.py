@@ -11,14 +11,14 @@ from kafkalite.server.apis.api_versions import FEATURES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import READS
 
 
 async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateFeaturesResponse:
     """Succeed if every update names its feature's current level."""
     if not await call.run(call.allows, "CLUSTER"):
-        return UpdateFeaturesResponse(error_code=REFUSALS["CLUSTER"])
+        return UpdateFeaturesResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"])
     for one in request.feature_updates:
         if FEATURES.get(one.feature) != one.max_version_level:
             message = (
@@ -33,6 +33,6 @@ ENDPOINT = Endpoint(
     UPDATE_FEATURES,
     update_features,
     versions=(0, 2),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(READS, max_items=MAX_FILTERS),
 )

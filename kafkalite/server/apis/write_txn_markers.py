@@ -59,6 +59,6 @@ ENDPOINT = Endpoint(
     WRITE_TXN_MARKERS,
     write_txn_markers,
     versions=(1, 2),
-    rights={"CLUSTER": "ALTER"},
+    permissions={"CLUSTER": "ALTER"},
     limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
 )

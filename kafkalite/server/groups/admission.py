@@ -27,10 +27,10 @@ MemberKey = tuple[str, str]
 class Peer(Protocol):
     """A connection."""
 
-    is_over: bool
+    is_ended: bool
 
 
-class _Held(NamedTuple):
+class _Reservation(NamedTuple):
     peer: Peer
     size: int
 
@@ -49,7 +49,7 @@ class Admission:
         self._is_member = is_member
         self._evict = evict
         self._max_members = min(max_members, MAX_MEMBERS)
-        self._held: dict[MemberKey, _Held] = {}
+        self._held: dict[MemberKey, _Reservation] = {}
 
     def admit(self, key: MemberKey, peer: Peer | None, size: int = 0) -> None:
         """Account `size` bytes to a member, replacing its previous size. Raises `RefusalError` if there is no room."""
@@ -68,7 +68,7 @@ class Admission:
                 f"the server is full: it holds {self._max_members} group members with {MAX_MEMBER_BYTES} bytes at "
                 "most. Close some, or raise its limit of open files (ulimit -n)",
             )
-        self._held[key] = _Held(peer, size)
+        self._held[key] = _Reservation(peer, size)
 
     def peer(self, key: MemberKey) -> Peer | None:
         """Return the connection that a member is accounted to."""
@@ -78,7 +78,7 @@ class Admission:
     def move(self, key: MemberKey, peer: Peer | None) -> None:
         """Record the connection of a member whose earlier one was closed."""
         held = self._held.get(key)
-        if held is not None and peer is not None and held.peer.is_over:
+        if held is not None and peer is not None and held.peer.is_ended:
             self._held[key] = held._replace(peer=peer)
 
     def _make_room(self) -> bool:
@@ -86,8 +86,8 @@ class Admission:
         by_peer: dict[Peer, list[MemberKey]] = {}
         for key, held in self._held.items():
             by_peer.setdefault(held.peer, []).append(key)
-        peer = max(by_peer, key=lambda one: (one.is_over, len(by_peer[one])))
-        if not peer.is_over and len(by_peer[peer]) == 1:
+        peer = max(by_peer, key=lambda one: (one.is_ended, len(by_peer[one])))
+        if not peer.is_ended and len(by_peer[peer]) == 1:
             return False
         for key in by_peer[peer]:
             self._evict(key)

@@ -1,7 +1,7 @@
 """The types of a classic group: its states, its members' requests, the responses, and the transition table.
 
-`classic_group` follows this table. The sender of an event puts any object into `request`, and gets it back in the
-response, which a later event may produce.
+`classic_state_machine` follows this table. The sender of an event puts any object into `request`, and gets it back in
+the response, which a later event may produce.
 """
 
 from collections.abc import Hashable, Mapping
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kafkalite.protocol.error_codes import ErrorCode
 
 
-class State(StrEnum):
+class ClassicGroupState(StrEnum):
     """The states of a group, with Kafka's names."""
 
     EMPTY = "Empty"
@@ -21,7 +21,7 @@ class State(StrEnum):
     STABLE = "Stable"
 
 
-class Protocol(NamedTuple):
+class AssignmentProtocol(NamedTuple):
     """An assignment protocol that a member supports, with the member's metadata for the leader, as bytes."""
 
     name: str
@@ -32,7 +32,7 @@ class Protocol(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Join:
+class ClassicJoin:
     """JoinGroup. A member without an id gets `new_member_id`, which no member had before.
 
     `must_know_id`: the member must join again with its id (KIP-394), as in version 4 and later. `can_skip_assignment`:
@@ -43,7 +43,7 @@ class Join:
     member_id: str
     new_member_id: str
     protocol_type: str
-    protocols: tuple[Protocol, ...]
+    protocols: tuple[AssignmentProtocol, ...]
     session_timeout_ms: int = 45_000
     rebalance_timeout_ms: int = 300_000
     instance_id: str | None = None
@@ -54,7 +54,7 @@ class Join:
 
 
 @dataclass(frozen=True, slots=True)
-class Sync:
+class ClassicSync:
     """SyncGroup: a member asks for its assignment. The leader's request has all assignments, by member id."""
 
     request: Hashable
@@ -67,7 +67,7 @@ class Sync:
 
 
 @dataclass(frozen=True, slots=True)
-class Heartbeat:
+class ClassicHeartbeat:
     """A member is alive."""
 
     request: Hashable
@@ -76,7 +76,7 @@ class Heartbeat:
     instance_id: str | None = None
 
 
-class Leaving(NamedTuple):
+class LeavingMember(NamedTuple):
     """A member by its id, or a static one by its instance id alone, with "" for the other field."""
 
     member_id: str
@@ -84,15 +84,15 @@ class Leaving(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Leave:
+class ClassicLeave:
     """LeaveGroup: members leave, or an administrator removes them."""
 
     request: Hashable
-    members: tuple[Leaving, ...]
+    members: tuple[LeavingMember, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Tick:
+class ClassicTick:
     """Time has passed: check the deadlines."""
 
 
@@ -101,7 +101,7 @@ class Rebalance:
     """A test asks for a rebalance."""
 
 
-Event = Join | Sync | Heartbeat | Leave | Tick | Rebalance
+Event = ClassicJoin | ClassicSync | ClassicHeartbeat | ClassicLeave | ClassicTick | Rebalance
 
 
 # Responses
@@ -116,8 +116,8 @@ class JoinedMember(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
-    """The response to `Join`. Only the leader gets the `members`."""
+class JoinResult:
+    """The response to `ClassicJoin`. Only the leader gets the `members`."""
 
     request: Hashable
     code: ErrorCode
@@ -131,8 +131,8 @@ class Joined:
 
 
 @dataclass(frozen=True, slots=True)
-class Synced:
-    """The response to `Sync`: the member's assignment."""
+class SyncResult:
+    """The response to `ClassicSync`: the member's assignment."""
 
     request: Hashable
     code: ErrorCode
@@ -143,53 +143,53 @@ class Synced:
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatResult:
-    """The response to `Heartbeat`."""
+    """The response to `ClassicHeartbeat`."""
 
     request: Hashable
     code: ErrorCode
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
-    """The response to `Leave`: a code for each member, in order."""
+class LeaveResult:
+    """The response to `ClassicLeave`: a code for each member, in order."""
 
     request: Hashable
     codes: tuple[ErrorCode, ...]
 
 
-Answer = Joined | Synced | HeartbeatResult | Left
+ClassicResponse = JoinResult | SyncResult | HeartbeatResult | LeaveResult
 
 
-def refused(answer: Answer, code: ErrorCode) -> Answer:
+def refused(answer: ClassicResponse, code: ErrorCode) -> ClassicResponse:
     """Return the error response to the same request."""
-    if isinstance(answer, Left):
-        return Left(answer.request, (code,) * len(answer.codes))
+    if isinstance(answer, LeaveResult):
+        return LeaveResult(answer.request, (code,) * len(answer.codes))
     return type(answer)(answer.request, code)
 
 
 # The table
 
-_E, _P, _C, _S = State
-_FOLLOWING: Final[dict[tuple[State, type[Event]], tuple[State, ...]]] = {
-    (_E, Join): (_E, _P, _C),
-    (_P, Join): (_P, _C),
-    (_C, Join): (_C, _P),
-    (_S, Join): (_S, _P, _C),
-    (_C, Sync): (_C, _S),
-    (_P, Leave): (_P, _C, _E),
-    (_C, Leave): (_C, _P, _E),
-    (_S, Leave): (_S, _P, _E),
-    (_E, Tick): (_E,),
-    (_P, Tick): (_P, _C, _E),
-    (_C, Tick): (_C, _P, _E),
-    (_S, Tick): (_S, _P, _E),
-    **{(state, Sync): (state,) for state in (_E, _P, _S)},
-    **{(state, Heartbeat): (state,) for state in State},
-    (_E, Leave): (_E,),
-    **{(state, Rebalance): (_E,) if state is _E else (_P,) for state in State},
+_E, _P, _C, _S = ClassicGroupState
+_NEXT_STATES: Final[dict[tuple[ClassicGroupState, type[Event]], tuple[ClassicGroupState, ...]]] = {
+    (_E, ClassicJoin): (_E, _P, _C),
+    (_P, ClassicJoin): (_P, _C),
+    (_C, ClassicJoin): (_C, _P),
+    (_S, ClassicJoin): (_S, _P, _C),
+    (_C, ClassicSync): (_C, _S),
+    (_P, ClassicLeave): (_P, _C, _E),
+    (_C, ClassicLeave): (_C, _P, _E),
+    (_S, ClassicLeave): (_S, _P, _E),
+    (_E, ClassicTick): (_E,),
+    (_P, ClassicTick): (_P, _C, _E),
+    (_C, ClassicTick): (_C, _P, _E),
+    (_S, ClassicTick): (_S, _P, _E),
+    **{(state, ClassicSync): (state,) for state in (_E, _P, _S)},
+    **{(state, ClassicHeartbeat): (state,) for state in ClassicGroupState},
+    (_E, ClassicLeave): (_E,),
+    **{(state, Rebalance): (_E,) if state is _E else (_P,) for state in ClassicGroupState},
 }
 
-TRANSITIONS: Final[Mapping[tuple[State, type[Event]], frozenset[State]]] = {
-    row: frozenset(states) for row, states in _FOLLOWING.items()
+TRANSITIONS: Final[Mapping[tuple[ClassicGroupState, type[Event]], frozenset[ClassicGroupState]]] = {
+    row: frozenset(states) for row, states in _NEXT_STATES.items()
 }
 """The transition table: maps (group state, event) to the possible next states. A refused event changes nothing."""

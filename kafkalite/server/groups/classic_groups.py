@@ -1,4 +1,4 @@
-"""The classic groups that a server serves: each is a state machine (`classic_group`), recorded in the store.
+"""The classic groups that a server serves: each is a state machine (`classic_state_machine`), recorded in the store.
 
 The process that serves a store holds SERVER, so there is only one `ClassicGroups`. It keeps the groups that have
 members, or will have some soon. A group is recorded at its first JoinGroup, and before the responses that depend on it
@@ -20,16 +20,16 @@ from kafkalite.model import TopicPartition
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.groups.admission import Admission, MemberKey, Peer
 from kafkalite.server.groups.classic_events import (
-    Answer,
+    AssignmentProtocol,
+    ClassicGroupState,
+    ClassicJoin,
+    ClassicLeave,
+    ClassicResponse,
+    ClassicSync,
+    ClassicTick,
     Event,
-    Join,
-    Joined,
-    Leave,
-    Leaving,
-    Protocol,
-    State,
-    Sync,
-    Tick,
+    JoinResult,
+    LeavingMember,
     refused,
 )
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
@@ -46,7 +46,7 @@ def new_member_id(client_id: str) -> str:
     return f"{member_id_prefix(client_id)}-{disk.random_bytes(16).hex()}"
 
 
-def _size(protocols: Iterable[Protocol]) -> int:
+def _size(protocols: Iterable[AssignmentProtocol]) -> int:
     return sum(len(one.name) + len(one.metadata) for one in protocols)
 
 
@@ -108,7 +108,7 @@ class ClassicGroups:
         """Return the type of any group, or None if it does not exist. Any thread may call this."""
         return self._engine.read(admin.group_type, group_id) or ("Classic" if group_id in self._groups else None)
 
-    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
+    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[ClassicResponse]:
         """Apply a member's request, and return the responses that are due, to this request or to others.
 
         Raises `InvalidGroupIdError`, and `RefusalError` if the connection `peer` may not add to the server's members.
@@ -116,13 +116,13 @@ class ClassicGroups:
         check_group_id(group_id)
         group = self.get(group_id)
         self._admit(group, event, peer)
-        if isinstance(event, Join) and group.state is State.EMPTY:
+        if isinstance(event, ClassicJoin) and group.state is ClassicGroupState.EMPTY:
             kind = self.type_of(group_id)
             if kind == "Share":
-                return [Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)]
+                return [JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)]
             is_new = kind == "Consumer" or (kind is None and not event.member_id)
             if is_new and (code := self._record(group)):
-                return [Joined(event.request, code)]
+                return [JoinResult(event.request, code)]
         responses = group.step(event, clock.boot_ms())
         if group.is_changed and (code := self._record(group)):
             with self._guard:
@@ -136,11 +136,11 @@ class ClassicGroups:
 
     def _admit(self, group: ClassicGroup, event: Event, peer: Peer | None) -> None:
         """Account for the memory that an event makes the server retain. Assignments count toward the leader."""
-        if isinstance(event, Join):
+        if isinstance(event, ClassicJoin):
             key = group.group_id, event.member_id or event.new_member_id
             names = len(event.client_id) + len(event.instance_id or "") + len(event.protocol_type)
             self._admission.admit(key, peer, names + _size(event.protocols) + self._assigned_bytes(group, key[1]))
-        elif isinstance(event, Sync) and event.assignments and event.member_id == group.leader:
+        elif isinstance(event, ClassicSync) and event.assignments and event.member_id == group.leader:
             size = _size(group.members[event.member_id].protocols) + sum(map(len, event.assignments.values()))
             self._admission.admit((group.group_id, event.member_id), peer, size)
         else:
@@ -151,14 +151,15 @@ class ClassicGroups:
         return sum(len(one.assignment) for one in group.members.values()) if member_id == group.leader else 0
 
     def _is_member(self, key: MemberKey) -> bool:
-        group = self._groups.get(key[0])
-        return group is not None and (key[1] in group.members or key[1] in group.pending)
+        group_id, member_id = key
+        group = self._groups.get(group_id)
+        return group is not None and (member_id in group.members or member_id in group.pending)
 
     def _evict(self, key: MemberKey) -> None:
         """Have the next tick remove a member."""
         self._evicted.add(key)
 
-    def tick(self, step: Callable[[str, Event], list[Answer]] | None = None) -> list[Answer]:
+    def tick(self, step: Callable[[str, Event], list[ClassicResponse]] | None = None) -> list[ClassicResponse]:
         """Check the deadlines of all groups, and return the responses that are due. Called a few times per second.
 
         The events go to `step`, or else straight to their groups.
@@ -168,10 +169,10 @@ class ClassicGroups:
         due = [
             group_id for group_id, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now
         ]
-        events: list[tuple[str, Event]] = [(group_id, Tick()) for group_id in due]
+        events: list[tuple[str, Event]] = [(group_id, ClassicTick()) for group_id in due]
         evicted, self._evicted = self._evicted, set()
-        events += [(group_id, Leave(None, (Leaving(member_id, None),))) for group_id, member_id in evicted]
-        responses: list[Answer] = []
+        events += [(group_id, ClassicLeave(None, (LeavingMember(member_id, None),))) for group_id, member_id in evicted]
+        responses: list[ClassicResponse] = []
         for one in events:
             with self._guard:
                 responses += (step or self.step)(*one)

@@ -22,24 +22,24 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, coordinator_code_of
 from kafkalite.server.groups.admission import Peer
 from kafkalite.server.groups.classic_events import (
-    Answer,
-    Heartbeat,
+    AssignmentProtocol,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicLeave,
+    ClassicResponse,
+    ClassicSync,
     HeartbeatResult,
-    Join,
-    Joined,
-    Leave,
-    Leaving,
-    Left,
-    Protocol,
-    Sync,
-    Synced,
+    JoinResult,
+    LeaveResult,
+    LeavingMember,
+    SyncResult,
 )
 from kafkalite.server.groups.consumer_groups import ClientMember, ConsumerGroups
 from kafkalite.server.logs.topics import check_subscription
 from kafkalite.system import clock
 
 
-def classic_metadata(session_timeout_ms: int, protocols: Sequence[Protocol]) -> ClassicMemberMetadata:
+def classic_metadata(session_timeout_ms: int, protocols: Sequence[AssignmentProtocol]) -> ClassicMemberMetadata:
     """Return what a consumer group records of a classic member."""
     supported = tuple(ClassicProtocol(name=one.name, metadata=one.metadata) for one in protocols)
     return ClassicMemberMetadata(session_timeout_ms=session_timeout_ms, supported_protocols=supported)
@@ -68,15 +68,20 @@ def replace_instance(groups: ConsumerGroups, group_id: str, instance_id: str | N
             groups.remove(group_id, member.member_id, instance_id, is_final=False)
 
 
-def answer(groups: ConsumerGroups, group_id: str, event: Join | Sync | Heartbeat | Leave, peer: Peer | None) -> Answer:
+def handle_request(
+    groups: ConsumerGroups,
+    group_id: str,
+    event: ClassicJoin | ClassicSync | ClassicHeartbeat | ClassicLeave,
+    peer: Peer | None,
+) -> ClassicResponse:
     """Return the response to a request of the classic protocol. Raises `RefusalError` with its error code."""
     try:
-        if isinstance(event, Join):
+        if isinstance(event, ClassicJoin):
             return _join(groups, group_id, event, peer)
-        if isinstance(event, Leave):
-            return Left(event.request, tuple(_leave(groups, group_id, one) for one in event.members))
+        if isinstance(event, ClassicLeave):
+            return LeaveResult(event.request, tuple(_leave(groups, group_id, one) for one in event.members))
         client = _sender(groups, group_id, event, peer)
-        return _sync(client, event) if isinstance(event, Sync) else _heartbeat(client, event)
+        return _sync(client, event) if isinstance(event, ClassicSync) else _heartbeat(client, event)
     except FencedMemberError as error:
         raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, str(error)) from error
     except KafkaliteError as error:
@@ -92,28 +97,28 @@ _CLASSIC_CODES: Mapping[int, ErrorCode] = {
 """Codes that a classic member does not expect, and their equivalents."""
 
 
-def _join(groups: ConsumerGroups, group_id: str, event: Join, peer: Peer | None) -> Joined:
+def _join(groups: ConsumerGroups, group_id: str, event: ClassicJoin, peer: Peer | None) -> JoinResult:
     common = {one.name for one in event.protocols}
     for other in groups.clients(group_id):
         if other.classic is not None:
             common &= protocols_of(other).keys()
     if event.protocol_type != CONSUMER_TYPE or not common:
-        return Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        return JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     member_id = event.member_id or event.new_member_id
     if not event.member_id and event.instance_id is None and event.must_know_id:
-        return Joined(event.request, ErrorCode.MEMBER_ID_REQUIRED, member_id)
+        return JoinResult(event.request, ErrorCode.MEMBER_ID_REQUIRED, member_id)
     protocol, subscription = event.protocols[0]
     try:
         topics = SubscribedTopics.read(subscription).topics
     except ValueError:
-        return Joined(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        return JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     check_subscription(topics)
     epoch, owned = 0, []
     if not event.member_id:
         replace_instance(groups, group_id, event.instance_id, is_classic=True)
-    elif event.instance_id is not None or groups.knows(group_id, member_id):
+    elif event.instance_id is not None or groups.has_client(group_id, member_id):
         client = groups.client(group_id, member_id, event.instance_id, peer)
-        epoch, owned = client.assigned_epoch, _listed(client, subscription)
+        epoch, owned = client.assigned_epoch, _owned_at_join(client, subscription)
     request = ConsumerGroupHeartbeatRequest(
         group_id=group_id, member_id=member_id, member_epoch=epoch, instance_id=event.instance_id,
         rebalance_timeout_ms=max(event.rebalance_timeout_ms, 0), subscribed_topic_names=topics, topic_partitions=owned,
@@ -122,23 +127,25 @@ def _join(groups: ConsumerGroups, group_id: str, event: Join, peer: Peer | None)
     generation = groups.heartbeat(request, event.client_id, event.client_host, None, peer, classic).epoch
     client = groups.client(group_id, member_id, None, peer)
     client.sent_epoch, client.rejoin_by_ms = generation, clock.boot_ms() + event.rebalance_timeout_ms
-    return Joined(event.request, ErrorCode.NONE, member_id, generation, CONSUMER_TYPE, protocol)
+    return JoinResult(event.request, ErrorCode.NONE, member_id, generation, CONSUMER_TYPE, protocol)
 
 
-def _listed(client: ClientMember, subscription: bytes) -> list[TopicPartitions]:
+def _owned_at_join(client: ClientMember, subscription: bytes) -> list[TopicPartitions]:
     """Return the partitions that a member joins with, by topic id."""
     ids = {topic.name: topic.topic_id for _, (topic, _) in sorted(client.membership.owned.items())}
     owned = owned_partitions(subscription)
     return [TopicPartitions(topic_id=ids[name], partitions=numbers) for name, numbers in owned.items() if name in ids]
 
 
-def _sender(groups: ConsumerGroups, group_id: str, event: Sync | Heartbeat, peer: Peer | None) -> ClientMember:
-    """Return the member that sent a request, and note in `must_sync` whether its last assignment is out of date."""
+def _sender(
+    groups: ConsumerGroups, group_id: str, event: ClassicSync | ClassicHeartbeat, peer: Peer | None
+) -> ClientMember:
+    """Return the member that sent a request, and record in `must_sync` whether its last assignment is out of date."""
     client, now = groups.client(group_id, event.member_id, event.instance_id, peer), clock.boot_ms()
     member = client.membership
     if client.classic is None:
         raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{event.member_id} does not use the classic protocol")
-    if not client.knows(event.generation):
+    if not client.may_be_at(event.generation):
         raise RefusalError(ErrorCode.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}: join again")
     if client.rejoin_by_ms is not None and client.rejoin_by_ms < now:
         groups.remove(group_id, event.member_id, None)
@@ -151,17 +158,17 @@ def _sender(groups: ConsumerGroups, group_id: str, event: Sync | Heartbeat, peer
     return client
 
 
-def _sync(client: ClientMember, event: Sync) -> Synced:
+def _sync(client: ClientMember, event: ClassicSync) -> SyncResult:
     protocol = next(iter(protocols_of(client)))
     if event.protocol_type not in (None, CONSUMER_TYPE) or event.protocol not in (None, protocol):
-        return Synced(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        return SyncResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     if client.must_sync:
-        return Synced(event.request, ErrorCode.REBALANCE_IN_PROGRESS)
+        return SyncResult(event.request, ErrorCode.REBALANCE_IN_PROGRESS)
     client.rejoin_by_ms = None
-    return Synced(event.request, ErrorCode.NONE, CONSUMER_TYPE, protocol, assignment_of(client, client.assigned))
+    return SyncResult(event.request, ErrorCode.NONE, CONSUMER_TYPE, protocol, assignment_of(client, client.assigned))
 
 
-def _heartbeat(client: ClientMember, event: Heartbeat) -> HeartbeatResult:
+def _heartbeat(client: ClientMember, event: ClassicHeartbeat) -> HeartbeatResult:
     member = client.membership
     if not client.must_sync and member.owned.keys() <= client.assigned:
         return HeartbeatResult(event.request, ErrorCode.NONE)
@@ -170,7 +177,7 @@ def _heartbeat(client: ClientMember, event: Heartbeat) -> HeartbeatResult:
     return HeartbeatResult(event.request, ErrorCode.REBALANCE_IN_PROGRESS)
 
 
-def _leave(groups: ConsumerGroups, group_id: str, leaving: Leaving) -> ErrorCode:
+def _leave(groups: ConsumerGroups, group_id: str, leaving: LeavingMember) -> ErrorCode:
     """Remove a client of either protocol: an administrator may do that."""
     try:
         groups.remove(group_id, *leaving)

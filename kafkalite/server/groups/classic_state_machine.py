@@ -7,7 +7,7 @@ registries assign things other than partitions.
     state                  the group                                       left by
     Empty                  has no members                                  a member that joins
     PreparingRebalance     waits until all its members have joined again   the last of them, or the timeout
-    CompletingRebalance    has a new generation, and waits for the         the leader's `Sync`
+    CompletingRebalance    has a new generation, and waits for the         the leader's `ClassicSync`
                            leader's assignment
     Stable                 has sent each member its assignment             a member that joins, leaves or is lost
 
@@ -33,22 +33,22 @@ from kafkalite.formats.codec.group_records import ClassicMember, GroupMetadata
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.groups.classic_events import (
     TRANSITIONS,
-    Answer,
+    AssignmentProtocol,
+    ClassicGroupState,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicLeave,
+    ClassicResponse,
+    ClassicSync,
+    ClassicTick,
     Event,
-    Heartbeat,
     HeartbeatResult,
-    Join,
-    Joined,
     JoinedMember,
-    Leave,
-    Leaving,
-    Left,
-    Protocol,
+    JoinResult,
+    LeaveResult,
+    LeavingMember,
     Rebalance,
-    State,
-    Sync,
-    Synced,
-    Tick,
+    SyncResult,
 )
 
 NEW_MEMBER_TIMEOUT_MS: Final = 300_000
@@ -64,7 +64,7 @@ class ClassicGroupMember:
     instance_id: str | None
     client_id: str
     client_host: str
-    protocols: tuple[Protocol, ...]
+    protocols: tuple[AssignmentProtocol, ...]
     session_timeout_ms: int
     rebalance_timeout_ms: int
     deadline_ms: int
@@ -90,7 +90,7 @@ class ClassicGroup:
 
     def __init__(self, group_id: str, initial_delay_ms: int = 0) -> None:
         self.group_id = group_id
-        self.state = State.EMPTY
+        self.state = ClassicGroupState.EMPTY
         self.generation = 0
         self.protocol_type = ""
         self.protocol: str | None = None
@@ -102,11 +102,11 @@ class ClassicGroup:
         """Whether the group must be recorded. The caller resets this after recording it."""
         self._initial_delay_ms = initial_delay_ms
         self._deadline_ms: int | None = None
-        """When a phase ends: the wait for members, or for their `Sync`."""
+        """When a phase ends: the wait for members, or for their `ClassicSync`."""
         self._delay_left_ms: int | None = None
         """For a group that was empty: how much longer it may wait for further members."""
         self._has_grown = False
-        self._responses: list[Answer] = []
+        self._responses: list[ClassicResponse] = []
 
     @classmethod
     def load(cls, record: GroupMetadata, now_ms: int, initial_delay_ms: int = 0) -> "ClassicGroup":
@@ -117,12 +117,12 @@ class ClassicGroup:
         group.members = {
             one.member_id: ClassicGroupMember(
                 one.member_id, one.group_instance_id, one.client_id, one.client_host,
-                (Protocol(record.protocol or "", one.subscription),), one.session_timeout_ms, one.rebalance_timeout_ms,
-                now_ms + one.session_timeout_ms, one.assignment,
+                (AssignmentProtocol(record.protocol or "", one.subscription),), one.session_timeout_ms,
+                one.rebalance_timeout_ms, now_ms + one.session_timeout_ms, one.assignment,
             )
             for one in record.members
         }  # fmt: skip
-        group.state = State.STABLE if group.members else State.EMPTY
+        group.state = ClassicGroupState.STABLE if group.members else ClassicGroupState.EMPTY
         if group.members and group.leader is None:
             group.leader = next(iter(group.members))
             group._wait_for_members(now_ms)
@@ -153,7 +153,7 @@ class ClassicGroup:
         )
 
     def next_deadline(self) -> int | None:
-        """Return when the next `Tick` is due, in ms, or None if there is no deadline."""
+        """Return when the next `ClassicTick` is due, in ms, or None if there is no deadline."""
         deadlines = [one.deadline_ms for one in self.members.values() if not one.is_waiting]
         deadlines += self.pending.values()
         return min(deadlines + ([] if self._deadline_ms is None else [self._deadline_ms]), default=None)
@@ -166,13 +166,16 @@ class ClassicGroup:
     def check(self) -> list[str]:
         """Return the violated invariants. There should never be any."""
         problems = []
-        if not self.members and self.state in (State.COMPLETING, State.STABLE):
+        if not self.members and self.state in (ClassicGroupState.COMPLETING, ClassicGroupState.STABLE):
             problems.append(f"{self.state} without members")
-        if self.members and (self.state is State.EMPTY or self.leader not in self.members):
+        if self.members and (self.state is ClassicGroupState.EMPTY or self.leader not in self.members):
             problems.append(f"{self.state} with {len(self.members)} members, the leader is {self.leader}")
-        if any(one.join is not None for one in self.members.values()) and self.state is not State.PREPARING:
+        if any(one.join is not None for one in self.members.values()) and self.state is not ClassicGroupState.PREPARING:
             problems.append(f"{self.state}, and a member waits for others to join")
-        if any(one.sync is not None for one in self.members.values()) and self.state is not State.COMPLETING:
+        if (
+            any(one.sync is not None for one in self.members.values())
+            and self.state is not ClassicGroupState.COMPLETING
+        ):
             problems.append(f"{self.state}, and a member waits for its assignment")
         if self.members and not self._common():
             problems.append("the members have no protocol in common")
@@ -180,7 +183,7 @@ class ClassicGroup:
 
     # Events
 
-    def step(self, event: Event, now_ms: int) -> list[Answer]:
+    def step(self, event: Event, now_ms: int) -> list[ClassicResponse]:
         """Apply one event, and return the responses that are due."""
         before = self.state
         self.HANDLERS[type(event)](self, event, now_ms)
@@ -193,20 +196,20 @@ class ClassicGroup:
         if generation < 0 and not self.members:
             return ErrorCode.NONE
         code = self._refusal(member_id, instance_id, generation)
-        return ErrorCode.REBALANCE_IN_PROGRESS if not code and self.state is State.COMPLETING else code
+        return ErrorCode.REBALANCE_IN_PROGRESS if not code and self.state is ClassicGroupState.COMPLETING else code
 
-    def abandon(self, code: ErrorCode) -> list[Answer]:
+    def abandon(self, code: ErrorCode) -> list[ClassicResponse]:
         """Fail all waiting requests, because the group is being discarded or reloaded."""
         for member in self.members.values():
             self._fail_waiting(member, code)
         responses, self._responses = self._responses, []
         return responses
 
-    def _join(self, event: Join, now_ms: int) -> None:
+    def _join(self, event: ClassicJoin, now_ms: int) -> None:
         code = self._join_refusal(event)
         static = self._static(event.instance_id)
         if code:
-            self._responses.append(Joined(event.request, code, event.member_id))
+            self._responses.append(JoinResult(event.request, code, event.member_id))
         elif event.member_id in self.pending:
             del self.pending[event.member_id]
             self._add(event, event.member_id, now_ms)
@@ -216,11 +219,11 @@ class ClassicGroup:
             self._replace(static, event, now_ms)
         elif event.instance_id is None and event.must_know_id:
             self.pending[event.new_member_id] = now_ms + event.session_timeout_ms
-            self._responses.append(Joined(event.request, ErrorCode.MEMBER_ID_REQUIRED, event.new_member_id))
+            self._responses.append(JoinResult(event.request, ErrorCode.MEMBER_ID_REQUIRED, event.new_member_id))
         else:
             self._add(event, event.new_member_id, now_ms)
 
-    def _join_refusal(self, event: Join) -> ErrorCode:
+    def _join_refusal(self, event: ClassicJoin) -> ErrorCode:
         is_pending = event.member_id in self.pending and event.instance_id is None
         if event.member_id and not is_pending:
             code = self._refusal(event.member_id, event.instance_id)
@@ -235,7 +238,7 @@ class ClassicGroup:
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         return ErrorCode.NONE
 
-    def _add(self, event: Join, member_id: str, now_ms: int) -> None:
+    def _add(self, event: ClassicJoin, member_id: str, now_ms: int) -> None:
         if not self.members:
             self.protocol_type, self.leader = event.protocol_type, member_id
         self.members[member_id] = ClassicGroupMember(
@@ -246,23 +249,23 @@ class ClassicGroup:
         self._has_grown = True
         self._start_rebalance(now_ms)
 
-    def _join_again(self, member: ClassicGroupMember, event: Join, now_ms: int) -> None:
+    def _join_again(self, member: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
         """Repeat a response that a member missed. Rebalance if the member has changed, or leads a stable group."""
-        is_follower = self.state is State.STABLE and member.member_id != self.leader
-        if member.protocols == event.protocols and (is_follower or self.state is State.COMPLETING):
+        is_follower = self.state is ClassicGroupState.STABLE and member.member_id != self.leader
+        if member.protocols == event.protocols and (is_follower or self.state is ClassicGroupState.COMPLETING):
             self._send_generation(member, event.request)
         else:
             self._update(member, event, now_ms)
             self._start_rebalance(now_ms)
 
-    def _update(self, member: ClassicGroupMember, event: Join, now_ms: int) -> None:
+    def _update(self, member: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
         if member.join is not None:
-            self._responses.append(Joined(member.join, ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))
+            self._responses.append(JoinResult(member.join, ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))
         member.join, member.protocols = event.request, event.protocols
         member.session_timeout_ms, member.rebalance_timeout_ms = event.session_timeout_ms, event.rebalance_timeout_ms
         member.deadline_ms = now_ms + (NEW_MEMBER_TIMEOUT_MS if member.is_new else member.session_timeout_ms)
 
-    def _replace(self, former: ClassicGroupMember, event: Join, now_ms: int) -> None:
+    def _replace(self, former: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
         """Replace a restarted static member. Its previous member id is fenced from now on."""
         self._fail_waiting(former, ErrorCode.FENCED_INSTANCE_ID)
         leader, is_leader = self.leader, self.leader == former.member_id
@@ -276,7 +279,7 @@ class ClassicGroup:
             former.metadata(self.protocol), former.assignment
         )
         self._update(former, event, now_ms)
-        if self.state is not State.STABLE or self._vote() != self.protocol or owes_rejoin:
+        if self.state is not ClassicGroupState.STABLE or self._vote() != self.protocol or owes_rejoin:
             self._start_rebalance(now_ms)
             return
         self.is_changed = True
@@ -285,49 +288,49 @@ class ClassicGroup:
             self._send_generation(former, event.request, skips_assignment=is_leader)
         else:  # a returning leader would compute a new assignment
             self._responses.append(
-                Joined(
+                JoinResult(
                     event.request, ErrorCode.NONE, former.member_id, self.generation, self.protocol_type, self.protocol,
                     leader or "",
                 )
             )  # fmt: skip
 
-    def _sync(self, event: Sync, now_ms: int) -> None:
+    def _sync(self, event: ClassicSync, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
         if not code and (
             event.protocol_type not in (None, self.protocol_type) or event.protocol not in (None, self.protocol)
         ):
             code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-        if not code and self.state is State.PREPARING:
+        if not code and self.state is ClassicGroupState.PREPARING:
             code = ErrorCode.REBALANCE_IN_PROGRESS
         if code:
-            self._responses.append(Synced(event.request, code))
+            self._responses.append(SyncResult(event.request, code))
             return
         member = self.members[event.member_id]
         if member.sync is not None:
-            self._responses.append(Synced(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
+            self._responses.append(SyncResult(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
         member.sync, member.owes_sync = event.request, False
-        if self.state is State.COMPLETING and event.member_id == self.leader:
+        if self.state is ClassicGroupState.COMPLETING and event.member_id == self.leader:
             for one in self.members.values():
                 one.assignment = event.assignments.get(one.member_id, b"")
-            self.state, self.is_changed = State.STABLE, True
-        if self.state is State.STABLE:
+            self.state, self.is_changed = ClassicGroupState.STABLE, True
+        if self.state is ClassicGroupState.STABLE:
             self._send_assignments(now_ms)
 
-    def _heartbeat(self, event: Heartbeat, now_ms: int) -> None:
+    def _heartbeat(self, event: ClassicHeartbeat, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
         if not code:
             member = self.members[event.member_id]
             member.deadline_ms = now_ms + member.session_timeout_ms
-            code = ErrorCode.REBALANCE_IN_PROGRESS if self.state is State.PREPARING else code
+            code = ErrorCode.REBALANCE_IN_PROGRESS if self.state is ClassicGroupState.PREPARING else code
         self._responses.append(HeartbeatResult(event.request, code))
 
-    def _leave(self, event: Leave, now_ms: int) -> None:
+    def _leave(self, event: ClassicLeave, now_ms: int) -> None:
         count = len(self.members)
         codes = tuple(self._leave_one(one) for one in event.members)
-        self._responses.append(Left(event.request, codes))
+        self._responses.append(LeaveResult(event.request, codes))
         self._handle_departure(len(self.members) < count, now_ms)
 
-    def _leave_one(self, leaving: Leaving) -> ErrorCode:
+    def _leave_one(self, leaving: LeavingMember) -> ErrorCode:
         if self.pending.pop(leaving.member_id, None) is not None:
             return ErrorCode.NONE
         static = self._static(leaving.instance_id)
@@ -337,31 +340,31 @@ class ClassicGroup:
             self._remove(self.members[member_id])
         return code
 
-    def _tick(self, _: Tick, now_ms: int) -> None:
+    def _tick(self, _: ClassicTick, now_ms: int) -> None:
         self.pending = {member_id: end_ms for member_id, end_ms in self.pending.items() if end_ms > now_ms}
         lost = [one for one in self.members.values() if one.deadline_ms <= now_ms and not one.is_waiting]
-        if self._is_expired(now_ms) and self.state is not State.PREPARING:
+        if self._is_expired(now_ms) and self.state is not ClassicGroupState.PREPARING:
             lost += [one for one in self.members.values() if one.owes_sync and one not in lost]
             self._deadline_ms = None
         for member in lost:
             self._remove(member)
         self._handle_departure(bool(lost), now_ms)
-        if self._is_expired(now_ms) and self.state is State.PREPARING:
+        if self._is_expired(now_ms) and self.state is ClassicGroupState.PREPARING:
             self._end_wait(now_ms)
 
     def _is_expired(self, now_ms: int) -> bool:
         return self._deadline_ms is not None and self._deadline_ms <= now_ms
 
     def _rebalance(self, _: Rebalance, now_ms: int) -> None:
-        if self.state in (State.COMPLETING, State.STABLE):
+        if self.state in (ClassicGroupState.COMPLETING, ClassicGroupState.STABLE):
             self._start_rebalance(now_ms)
 
     HANDLERS: ClassVar[Mapping[type[Event], Callable[["ClassicGroup", Any, int], None]]] = {
-        Join: _join,
-        Sync: _sync,
-        Heartbeat: _heartbeat,
-        Leave: _leave,
-        Tick: _tick,
+        ClassicJoin: _join,
+        ClassicSync: _sync,
+        ClassicHeartbeat: _heartbeat,
+        ClassicLeave: _leave,
+        ClassicTick: _tick,
         Rebalance: _rebalance,
     }
 
@@ -369,29 +372,29 @@ class ClassicGroup:
 
     def _start_rebalance(self, now_ms: int) -> None:
         """Start a rebalance, because the members or their protocols have changed."""
-        if self.state is State.EMPTY:
+        if self.state is ClassicGroupState.EMPTY:
             self._wait_for_members(now_ms)
             delay_ms = min(self._initial_delay_ms, self._max_rebalance_ms)
             if delay_ms:
                 self._deadline_ms, self._delay_left_ms = now_ms + delay_ms, self._max_rebalance_ms - delay_ms
                 self._has_grown = False
-        elif self.state is not State.PREPARING:
+        elif self.state is not ClassicGroupState.PREPARING:
             for member in self.members.values():
                 member.owes_sync = False
                 if member.sync is not None:
-                    self._responses.append(Synced(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
+                    self._responses.append(SyncResult(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
                     member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
             self._wait_for_members(now_ms)
         self._continue_if_complete(now_ms)
 
     def _handle_departure(self, is_member_lost: bool, now_ms: int) -> None:
-        if self.state is State.PREPARING:
+        if self.state is ClassicGroupState.PREPARING:
             self._continue_if_complete(now_ms)
         elif is_member_lost:
             self._start_rebalance(now_ms)
 
     def _wait_for_members(self, now_ms: int) -> None:
-        self.state, self._deadline_ms = State.PREPARING, now_ms + self._max_rebalance_ms
+        self.state, self._deadline_ms = ClassicGroupState.PREPARING, now_ms + self._max_rebalance_ms
 
     def _continue_if_complete(self, now_ms: int) -> None:
         is_complete = not self.pending and all(one.join is not None for one in self.members.values())
@@ -418,13 +421,13 @@ class ClassicGroup:
             return
         self.generation += 1
         if not joined:
-            self.state, self.protocol, self._deadline_ms, self.is_changed = State.EMPTY, None, None, True
+            self.state, self.protocol, self._deadline_ms, self.is_changed = ClassicGroupState.EMPTY, None, None, True
             return
         if self.leader not in {one.member_id for one in joined}:
             self.leader = joined[0].member_id
         self.protocol = self._vote()
         self._wait_for_members(now_ms)
-        self.state = State.COMPLETING
+        self.state = ClassicGroupState.COMPLETING
         for member in joined:
             self._send_generation(member, member.join)
             member.join, member.is_new, member.owes_sync = None, False, True
@@ -439,9 +442,9 @@ class ClassicGroup:
     def _fail_waiting(self, member: ClassicGroupMember, code: ErrorCode) -> None:
         if member.join is not None:
             member_id = member.member_id if code is ErrorCode.REBALANCE_IN_PROGRESS else ""
-            self._responses.append(Joined(member.join, code, member_id))
+            self._responses.append(JoinResult(member.join, code, member_id))
         if member.sync is not None:
-            self._responses.append(Synced(member.sync, code))
+            self._responses.append(SyncResult(member.sync, code))
         member.join = member.sync = None
 
     def _send_generation(
@@ -450,7 +453,7 @@ class ClassicGroup:
         members: Iterable[ClassicGroupMember] = self.members.values() if member.member_id == self.leader else ()
         described = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
         self._responses.append(
-            Joined(
+            JoinResult(
                 request, ErrorCode.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
                 self.leader or "", described, skips_assignment,
             )
@@ -460,7 +463,7 @@ class ClassicGroup:
         for member in self.members.values():
             if member.sync is not None:
                 self._responses.append(
-                    Synced(member.sync, ErrorCode.NONE, self.protocol_type, self.protocol, member.assignment)
+                    SyncResult(member.sync, ErrorCode.NONE, self.protocol_type, self.protocol, member.assignment)
                 )
                 member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
         if not any(one.owes_sync for one in self.members.values()):

@@ -1,9 +1,9 @@
 """Consumer groups with Kafka clients as members (`group.protocol=consumer`, KIP-848).
 
-A consumer group has one state machine (`groups.state_machine`), whether its members are processes or Kafka clients. The
-server acts for each client as a process does for itself: it has a `Membership`, and holds the lock of the member's
-file. So if the server is killed, the other members take over its clients' partitions. If there are none, the clients
-keep them, and the next server resumes these members, which have a full session timeout to return.
+A consumer group has one state machine (`local.groups.state_machine`), whether its members are processes or Kafka
+clients. The server acts for each client as a process does for itself: it has a `Membership`, and holds the lock of the
+member's file. So if the server is killed, the other members take over its clients' partitions. If there are none, the
+clients keep them, and the next server resumes these members, which have a full session timeout to return.
 
 A client lists its partitions after each change, and may start reading its last assignment at any time. So it owns a
 partition until it sends a list without it, after a response without it. If it may have missed a response, it sends a
@@ -109,7 +109,7 @@ class ClientMember:
         """What it joined with, if it uses the classic protocol. Its generation is then its epoch."""
         return self.membership.settings.get("classic")
 
-    def knows(self, epoch: int) -> bool:
+    def may_be_at(self, epoch: int) -> bool:
         """Return whether it may be at this epoch: the last one sent, or an earlier one if that response was lost."""
         return self.sent_epoch <= epoch <= self.assigned_epoch
 
@@ -198,7 +198,7 @@ class ConsumerGroups:
 
     def clients(self, group_id: str) -> list[ClientMember]:
         """Return a group's clients."""
-        return [client for key, client in self._clients.items() if key[0] == group_id]
+        return [client for (group, _), client in self._clients.items() if group == group_id]
 
     def client(self, group_id: str, member_id: str, instance_id: str | None, peer: Peer | None) -> ClientMember:
         """Return the client that sent a request of the classic protocol. Raises `RefusalError`."""
@@ -236,7 +236,7 @@ class ConsumerGroups:
         member = (self._recorded(group_id) or {}).get(member_id)
         return member is not None and member.classic is not None
 
-    def knows(self, group_id: str, member_id: str) -> bool:
+    def has_client(self, group_id: str, member_id: str) -> bool:
         """Return whether this member is one of the clients."""
         return (group_id, member_id) in self._clients
 
@@ -307,7 +307,9 @@ class ConsumerGroups:
             code = ErrorCode.FENCED_MEMBER_EPOCH if is_away else ErrorCode.UNKNOWN_MEMBER_ID
             raise RefusalError(code, f"{member_id} has left group {group_id!r}: join again")
         listed = request.topic_partitions
-        if epoch != client.assigned_epoch and not (client.knows(epoch) and listed is not None and client.owns(listed)):
+        if epoch != client.assigned_epoch and not (
+            client.may_be_at(epoch) and listed is not None and client.owns(listed)
+        ):
             raise RefusalError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}: join again",

@@ -14,7 +14,7 @@ from kafkalite.log import FailureGuard
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Peer
-from kafkalite.server.groups.classic_events import Answer, Event, Rebalance
+from kafkalite.server.groups.classic_events import ClassicResponse, Event, Rebalance
 from kafkalite.server.groups.classic_groups import ClassicGroups
 from kafkalite.server.groups.consumer_groups import ConsumerGroups
 from kafkalite.server.groups.migration import Migration
@@ -27,7 +27,7 @@ T = TypeVar("T")
 TICK_SECONDS: Final = 0.1
 
 
-class Groups(NamedTuple):
+class GroupsByProtocol(NamedTuple):
     """The groups of a server, by their protocol."""
 
     classic: ClassicGroups
@@ -35,14 +35,14 @@ class Groups(NamedTuple):
 
     def of(self, group_id: str, member_id: str) -> ClassicGroups | ConsumerGroups:
         """Return the groups through which this member commits offsets. A non-member commits as in a classic group."""
-        return self.consumer if self.consumer.knows(group_id, member_id) else self.classic
+        return self.consumer if self.consumer.has_client(group_id, member_id) else self.classic
 
     def check_commit(
         self, group_id: str, member_id: str, epoch: int, *, is_old: bool = False, is_transactional: bool = False
     ) -> None:
         """Raise `RefusalError` if a commit does not fit its group's type. `is_old` is a version before KIP-848."""
         check_group_id(group_id, may_be_empty=not is_transactional)
-        is_known = self.consumer.knows(group_id, member_id)
+        is_known = self.consumer.has_client(group_id, member_id)
         kind = "Consumer" if is_known else self.classic.type_of(group_id)
         if kind == "Share" or (kind is None and epoch >= 0):
             is_generation = kind is None and (is_old or is_transactional)
@@ -70,7 +70,7 @@ class GroupCoordinator:
         *,
         is_leading: bool,
     ) -> None:
-        self.groups = Groups(
+        self.groups = GroupsByProtocol(
             ClassicGroups(engine, settings["group_initial_rebalance_delay_ms"]),
             ConsumerGroups(engine, settings["group_consumer_session_timeout_ms"]),
         )
@@ -84,7 +84,7 @@ class GroupCoordinator:
         self._loop = asyncio.get_running_loop()
         self._ticking = self._loop.create_task(self._tick())
 
-    def ask(
+    def submit(
         self, group_id: str, event_for: "Callable[[asyncio.Future[Any]], Event]", peer: Peer | None = None
     ) -> "asyncio.Future[Any]":
         """Submit a member's request. Return a future of its response, or of `InvalidGroupIdError`.
@@ -96,7 +96,7 @@ class GroupCoordinator:
         self._submit(lambda: self.migration.step(group_id, event, peer), future)
         return future
 
-    async def run(self, work: Callable[[Groups], T]) -> T:
+    async def run(self, work: Callable[[GroupsByProtocol], T]) -> T:
         """Call a function with the groups, in their thread."""
         return await outcome(self._threads.start(lambda: work(self.groups), GROUPS))
 
@@ -107,10 +107,10 @@ class GroupCoordinator:
         self._submit(lambda: self.migration.step(group_id, Rebalance()))
         return await self.run(lambda groups: bool(groups.classic.get(group_id).members))
 
-    async def jump(self, move_clock: Callable[[], object]) -> None:
+    async def advance_clock(self, move_clock: Callable[[], object]) -> None:
         """Move the clock, and expire what is due before any member can send another heartbeat."""
 
-        def work() -> list[Answer]:
+        def work() -> list[ClassicResponse]:
             move_clock()
             self.groups.consumer.tick(may_be_late=False)
             return self._tick_all()
@@ -128,7 +128,7 @@ class GroupCoordinator:
             await asyncio.sleep(TICK_SECONDS)
             self._submit(self._tick_all)
 
-    def _tick_all(self) -> list[Answer]:
+    def _tick_all(self) -> list[ClassicResponse]:
         for tick in (self._transactions.tick, self.groups.consumer.tick):
             with self._guard:
                 tick()
@@ -136,13 +136,13 @@ class GroupCoordinator:
             return self.migration.tick()
         return []
 
-    def _submit(self, work: Callable[[], list[Answer]], future: "asyncio.Future[Any] | None" = None) -> None:
+    def _submit(self, work: Callable[[], list[ClassicResponse]], future: "asyncio.Future[Any] | None" = None) -> None:
         """Run this in the groups' thread, then pass the resulting responses to their requests."""
         done = self._threads.start(work, GROUPS)
         done.add_done_callback(lambda done: call_in_loop(self._loop, _resolve, done, future))
 
 
-def _resolve(done: "Future[list[Answer]]", future: "asyncio.Future[Any] | None") -> None:
+def _resolve(done: "Future[list[ClassicResponse]]", future: "asyncio.Future[Any] | None") -> None:
     error = done.exception()
     if error is None:
         for response in done.result():

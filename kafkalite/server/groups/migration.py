@@ -30,12 +30,20 @@ from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartb
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Peer
-from kafkalite.server.groups.classic_events import Answer, Event, Heartbeat, Join, Rebalance, Sync, Tick
+from kafkalite.server.groups.classic_events import (
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicResponse,
+    ClassicSync,
+    ClassicTick,
+    Event,
+    Rebalance,
+)
 from kafkalite.server.groups.classic_groups import ClassicGroups
 from kafkalite.server.groups.classic_members import (
-    answer,
     assignment_of,
     classic_metadata,
+    handle_request,
     protocols_of,
     replace_instance,
 )
@@ -57,7 +65,7 @@ class Migration:
         self._classic = classic
         self._consumer = consumer
         self._guard = FailureGuard("changing the type of a group")
-        self._interrupted: list[Answer] = []
+        self._interrupted: list[ClassicResponse] = []
         """The responses to requests that were waiting in upgraded groups. The next tick returns them."""
         self._abandoned: list[str] = []
         """Groups whose classic members were replaced by a consumer group while no server was running."""
@@ -68,20 +76,20 @@ class Migration:
         recorded = [one.group_id for one in self._engine.read(classic_log.classic_groups) if one.members]
         self._abandoned = [group_id for group_id in recorded if not self._classic.is_active(group_id)]
 
-    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[Answer]:
+    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[ClassicResponse]:
         """Apply an event of the classic protocol, and return the responses that are due. Raises `KafkaliteError`."""
         check_group_id(group_id)
         if not self._engine.read(classic_log.is_superseded, group_id):
             return self._classic.step(group_id, event, peer)
         if self._classic.is_active(group_id):
             self._upgrade(self._classic.get(group_id))
-        if isinstance(event, Tick | Rebalance):
+        if isinstance(event, ClassicTick | Rebalance):
             return []
-        if isinstance(event, Join) and not self._has_members(group_id):
+        if isinstance(event, ClassicJoin) and not self._has_members(group_id):
             return self._classic.step(group_id, event, peer)
-        response = answer(self._consumer, group_id, event, peer)
+        response = handle_request(self._consumer, group_id, event, peer)
         if (
-            not isinstance(event, Heartbeat | Sync)
+            not isinstance(event, ClassicHeartbeat | ClassicSync)
             or getattr(response, "code", None) is ErrorCode.REBALANCE_IN_PROGRESS
         ):
             self._try_downgrade(group_id)
@@ -112,7 +120,7 @@ class Migration:
             self._try_downgrade(group_id)
         return outcome
 
-    def tick(self) -> list[Answer]:
+    def tick(self) -> list[ClassicResponse]:
         """Check the deadlines of the classic groups, and return the responses that are due."""
         with self._guard:
             while self._abandoned:

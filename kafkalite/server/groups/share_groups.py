@@ -6,7 +6,8 @@ connection, and then its records are released immediately. A client that is sile
 
 All members are assigned all partitions of their topics, as embedded members do.
 
-A client of kafkalite uses the Share API instead, and is `Attached`. Both kinds count against one limit of members.
+A client of kafkalite uses the Share API instead, and is `AttachedMember`. Both kinds count against one limit of
+members.
 """
 
 import asyncio
@@ -58,7 +59,7 @@ class ShareSession:
         self.member = member
         self.timeout_ms = timeout_ms
         """The group's session timeout as of the last heartbeat."""
-        self.seen_at = clock.monotonic()
+        self.last_request_at = clock.monotonic()
         self.member_epoch = JOIN
         """`JOIN` while it is not a member."""
         self.previous_epoch = JOIN
@@ -77,7 +78,7 @@ class ShareSession:
         self.epoch = 1 if self.epoch == MAX_SESSION_EPOCH else self.epoch + 1
 
 
-class Attached(NamedTuple):
+class AttachedMember(NamedTuple):
     """A member of the Share API, and the connection with which it ends."""
 
     member: LocalShareMember
@@ -96,11 +97,11 @@ class ShareGroups:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._ticking: asyncio.Task[None] | None = None
         self._admission = Admission(self._is_member, self._evict, descriptors().members // 2)
-        self.attached: dict[MemberKey, Attached] = {}
+        self.attached: dict[MemberKey, AttachedMember] = {}
 
     # Members of the Share API
 
-    async def attach(self, attached: Attached) -> None:
+    async def attach(self, attached: AttachedMember) -> None:
         """Have a member join its group, for as long as its connection is open."""
         member, config, stream = attached
         if stream.on_close is not None:
@@ -140,7 +141,7 @@ class ShareGroups:
         """Record a member's subscription; `assign` gives it an epoch. Raises `RefusalError`, `InvalidGroupIdError`."""
         return await self._enter(group_id, member_id, topics, client, peer)
 
-    async def beat(
+    async def heartbeat(
         self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer
     ) -> ShareSession:
         """Record a member's heartbeat and its current subscription. Raises `RefusalError`."""
@@ -154,7 +155,7 @@ class ShareGroups:
                 ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again",
             )
-        session.seen_at = clock.monotonic()
+        session.last_request_at = clock.monotonic()
         self._admission.move((group_id, member_id), peer)
         if topics is not None and list(topics) != list(session.topics):
             self._admission.admit((group_id, member_id), peer, subscription_bytes(topics))
@@ -205,11 +206,11 @@ class ShareGroups:
     async def open(self, group_id: str, member_id: str, client: Client, stream: RequestStream) -> ShareSession:
         """Open a share session. If it replaces one on the same connection, it keeps that session's records."""
         known = self._sessions.get((group_id, member_id))
-        if known is not None and known.stream is not None and known.stream.is_over:
+        if known is not None and known.stream is not None and known.stream.is_ended:
             await self.end(known)
             known = self._sessions.get((group_id, member_id))
         session = known or await self._enter(group_id, member_id, (), client, stream)
-        session.seen_at = clock.monotonic()
+        session.last_request_at = clock.monotonic()
         session.stream, session.partition_ids, session.epoch = stream, {}, OPEN
         session.advance()
         return session
@@ -229,7 +230,7 @@ class ShareGroups:
                     f"the share session is at epoch {session.epoch}, not {epoch}: open one",
                 )
             session.advance()
-        session.seen_at = clock.monotonic()
+        session.last_request_at = clock.monotonic()
         return session
 
     async def end(self, session: ShareSession) -> None:
@@ -261,7 +262,7 @@ class ShareGroups:
             names = group_id, member_id
             member = ServedMember(self._engine, self._logs, names, client, self._settings)
             session = self._sessions[key] = ShareSession(member, self._settings["group_share_session_timeout_ms"])
-        session.seen_at = clock.monotonic()
+        session.last_request_at = clock.monotonic()
         try:
             await self._threads.call(lambda: session.member.enter(topics))
         except KafkaliteError:
@@ -281,7 +282,7 @@ class ShareGroups:
         if key in self.attached:
             self.attached[key].stream.end()
         else:
-            self._sessions[key].seen_at -= self._sessions[key].timeout_ms / 1000 + 1
+            self._sessions[key].last_request_at -= self._sessions[key].timeout_ms / 1000 + 1
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
@@ -292,9 +293,9 @@ class ShareGroups:
                 if self._sessions.get(key) is not session:  # it ended while this task waited for another one
                     continue
                 with guard:  # its locks expire in any case
-                    if session.stream is not None and session.stream.is_over:
+                    if session.stream is not None and session.stream.is_ended:
                         await self.end(session)
-                    elif clock.monotonic() - session.seen_at > session.timeout_ms / 1000:
+                    elif clock.monotonic() - session.last_request_at > session.timeout_ms / 1000:
                         del self._sessions[key]
                         await self._threads.call(session.member.end)
                         if session.member_epoch != JOIN:

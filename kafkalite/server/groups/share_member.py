@@ -1,7 +1,8 @@
 """A Kafka client as a member of a share group (KIP-932): it acquires batches as bytes, and acknowledges them by offset.
 
-The records are locked in the same share partitions as those of embedded members (`share_groups.state`), so both share
-one queue. A member has a file, as each embedded member has: when the server's process exits, its records are released.
+The records are locked in the same share partitions as those of embedded members (`local.share_groups.state`), so both
+share one queue. A member has a file, as each embedded member has: when the server's process exits, its records are
+released.
 
 A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. Control
 records and aborted transactions, which the client would not see, are finished here.
@@ -25,7 +26,7 @@ from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, Shar
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.logs.partition_log import FetchedPartition, PartitionLogs, Wanted
+from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.storage import group_config
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
@@ -69,7 +70,7 @@ class Acquisition(NamedTuple):
     """When a lock or a delay may end, in ms since boot."""
 
 
-def chosen_id(owner: str) -> str:
+def client_member_id(owner: str) -> str:
     """Return the member id that the client chose, from the id in the store."""
     return owner.rpartition("-")[0]
 
@@ -124,7 +125,7 @@ class ServedMember:
     def _enter(self, topics: Sequence[str]) -> None:
         engine = self._engine
         file = self._file or engine.member_files.create(new_name())
-        owner = f"{self.member_id}-{file.name}"  # see `chosen_id`
+        owner = f"{self.member_id}-{file.name}"  # see `client_member_id`
         try:
             engine.decide(lambda transaction: self._state.enter(transaction, owner, topics))
         except KafkaliteError as error:
@@ -299,7 +300,7 @@ class ServedMember:
         self, key: SharePartitionKey, run: Acquired, taken: AcquiredPartition, max_bytes: int
     ) -> list[Acknowledgement]:  # fmt: skip
         """Read the batches of acquired offsets. Return acknowledgements for the offsets that are not delivered."""
-        wanted = Wanted(key.topic, key.partition, run.first, max_bytes, run.last + 1)
+        wanted = FetchRange(key.topic, key.partition, run.first, max_bytes, run.last + 1)
         [fetched] = self._logs.fetch([wanted], max_bytes, reads_committed=self._reads_committed)
         if not isinstance(fetched, FetchedPartition):
             is_damaged = isinstance(fetched, CorruptRecordError)

@@ -105,7 +105,7 @@ class BrokerMetrics:
 
 def _health_samples(state: BrokerState) -> Iterator[_Sample]:
     yield "kafkalite_live", {}, not state.failure
-    yield "kafkalite_ready", {}, not (state.failure or state.obstacle)
+    yield "kafkalite_ready", {}, not (state.failure or state.not_ready_reason)
     yield "kafka_controller_kafkacontroller_activecontrollercount", {}, state.is_leader
 
 

@@ -26,7 +26,7 @@ from kafkalite.server.http.gate import Gate
 from kafkalite.server.limits import descriptors
 from kafkalite.server.security.authentication import ANONYMOUS
 from kafkalite.server.security.authorizer import ClientIdentity
-from kafkalite.server.server import ANYWHERE, listen
+from kafkalite.server.server import WILDCARD_LOOPBACKS, listen
 from kafkalite.system import disk, network
 
 MAX_CONNECTIONS: Final = 256
@@ -92,7 +92,7 @@ class HttpServer(ThreadingHTTPServer):
         self.socket = listening
         if access.tls is not None:  # each connection's thread does the handshake
             self.socket = access.tls.wrap_socket(listening, server_side=True, do_handshake_on_connect=False)
-        host = ANYWHERE.get(self.host, self.host)
+        host = WILDCARD_LOOPBACKS.get(self.host, self.host)
         self.url = f"{'https' if has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{self.port}"
         self._log = handler.log
         self._lock = threading.Lock()
@@ -118,7 +118,7 @@ class HttpServer(ThreadingHTTPServer):
         self.server_close()
         with self._lock:
             for connection in list(self._connections):
-                self._hang_up(connection)
+                self._disconnect(connection)
 
     def get_request(self) -> Any:
         """Accept a connection."""
@@ -132,7 +132,7 @@ class HttpServer(ThreadingHTTPServer):
             if len(self._connections) < min(MAX_CONNECTIONS, descriptors().http):
                 has_room = True
             elif has_room:
-                self._hang_up(min(self._connections, key=self._connections.__getitem__))
+                self._disconnect(min(self._connections, key=self._connections.__getitem__))
             if has_room:
                 self._connections[request] = False
         if has_room:
@@ -140,7 +140,7 @@ class HttpServer(ThreadingHTTPServer):
         else:
             self.shutdown_request(request)
 
-    def _hang_up(self, connection: Any) -> None:
+    def _disconnect(self, connection: Any) -> None:
         del self._connections[connection]
         self._closing.add(connection)
         with contextlib.suppress(OSError):  # not the TLS method, which would stop encrypting under the other thread
@@ -228,7 +228,7 @@ class Handler(BaseHTTPRequestHandler):
         """Return the response to a refused request."""
         return Response(error.status, TEXT, f"{error}\n".encode())
 
-    def missing_right(
+    def authorization_error(
         self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str
     ) -> str | None:
         """Return the error message if a client lacks a permission, or else None."""

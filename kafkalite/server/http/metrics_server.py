@@ -59,7 +59,7 @@ class MetricsHandler(Handler):
 
     def answer(self, client: ClientIdentity, _body: bytes) -> Response:
         """Return the current metrics, at any path."""
-        if message := self.missing_right(client, "DESCRIBE", "CLUSTER", CLUSTER):
+        if message := self.authorization_error(client, "DESCRIBE", "CLUSTER", CLUSTER):
             raise HttpError(403, message)
         encode, content_type = choose_encoder(self.headers.get("Accept", ""))
         try:

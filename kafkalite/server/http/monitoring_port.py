@@ -73,7 +73,7 @@ class _Handler(MetricsHandler):
                 raise HttpError(404, "this port serves /healthz, /readyz and /metrics")
         self._state = state = self.server.state()
         if path in PROBES:
-            problem = state.failure or (state.obstacle if path == "/readyz" else "")
+            problem = state.failure or (state.not_ready_reason if path == "/readyz" else "")
             return Response(503 if problem else 200, TEXT, f"{problem or 'ok'}\n".encode())
         self._watched = None if state.store is None else self.server.watched(state.store)
         self.gate = None if self._watched is None else self._watched.gate

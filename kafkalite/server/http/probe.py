@@ -34,13 +34,13 @@ class Probe:
     def state(self) -> BrokerState:
         """Return the server's state, as the only broker of its store."""
         if (attached := self._attached) is None:
-            return BrokerState(self.counters, obstacle="the server is starting")
+            return BrokerState(self.counters, not_ready_reason="the server is starting")
         broker, listener = attached
         limit = STOPPING_SECONDS if listener.is_closed else STUCK_SECONDS
         delay = listener.delay_seconds
         failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else health.failure()
         if listener.is_closed:
-            return BrokerState(self.counters, failure=failure, obstacle="the server is stopping")
+            return BrokerState(self.counters, failure=failure, not_ready_reason="the server is stopping")
         return BrokerState(
             self.counters, broker.store, failure or _store_failure(broker.engine),
             connections=listener.connection_count, is_leader=True, has_leader=True,

@@ -166,9 +166,10 @@ class PendingCommit:
         log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG}
         states = {log_id: snapshot.producer(log_id, self.receipt_id) for log_id in log_ids}
         ends = {
-            key: one.batches[0][2]
+            key: base_offset
             for key, one in states.items()
-            if one and one.batches and one.epoch == self.data.producer_epoch
+            if one and one.epoch == self.data.producer_epoch
+            for _, _, base_offset in one.batches[:1]
         }
         if ends and (not self.targets or ends.keys() == log_ids):
             offsets = []

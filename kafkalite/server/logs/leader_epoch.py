@@ -22,7 +22,7 @@ MAX_ATTEMPTS: Final = 3
 """How many times a batch is looked up if the cleaner keeps moving it."""
 
 
-def mismatch(requested: int, current: int) -> int:
+def epoch_error_code(requested: int, current: int) -> int:
     """Return the error code for a request with this epoch, or 0 if it is the current one."""
     if current == NOT_LEADING:
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -31,7 +31,7 @@ def mismatch(requested: int, current: int) -> int:
     return ErrorCode.FENCED_LEADER_EPOCH if requested < current else ErrorCode.UNKNOWN_LEADER_EPOCH
 
 
-def end_of(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int:
+def epoch_end_offset(engine: Engine, topic: TopicState, partition: int, epoch: int) -> int:
     """Return the end offset of a partition's records up to an epoch."""
     log_id = topic.log_id(partition)
     low, high = bounds(engine, topic, [partition])[partition]

@@ -5,9 +5,10 @@ response. All batches of a request are appended in one transaction and flushed t
 returned, so a power failure cannot undo what a client has read.
 
 The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
-(`records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied once when
-it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are converted
-for clients (`records.conversion`). A batch is recompressed only if the topic's `compression_type` names another codec.
+(`formats.records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied
+once when it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are
+converted for clients (`formats.records.conversion`). A batch is recompressed only if the topic's `compression_type`
+names another codec.
 
 Batches of transactions are appended as they arrive, and a marker later decides their outcome. They are fetched as in
 Kafka (KIP-98): a read_committed client gets the records before the last stable offset, and the response lists the
@@ -42,8 +43,8 @@ from kafkalite.model import TopicPartition
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.logs import produce_rules
 from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
-from kafkalite.server.logs.transactions import ProducerOf, Transactions
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.logs.transactions import TransactionalProducer, Transactions
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -77,7 +78,7 @@ MAX_OFFSET: Final = 2**63 - 1
 T = TypeVar("T")
 
 
-class Produced(NamedTuple):
+class ProducedBatch(NamedTuple):
     """A client's batch for a partition. Its bytes must not change until it is appended.
 
     A batch of a transaction needs the producer's `transactional_id`. With `may_begin` the partition is added to the
@@ -104,7 +105,7 @@ class Produced(NamedTuple):
 class WouldWaitError(Exception):
     """An append with a timeout of 0 has not finished. Appending `batches` continues it, and repeats no record."""
 
-    def __init__(self, batches: Sequence[Produced]) -> None:
+    def __init__(self, batches: Sequence[ProducedBatch]) -> None:
         self.batches = batches
 
 
@@ -115,7 +116,7 @@ class Appended(NamedTuple):
     log_append_time_ms: int = NO_TIMESTAMP
 
 
-class Wanted(NamedTuple):
+class FetchRange(NamedTuple):
     """A partition to fetch, with its first offset and byte limit. Batches that start at or after `end` are omitted."""
 
     topic: TopicState
@@ -152,7 +153,7 @@ class ListedOffset(NamedTuple):
     timestamp_ms: int = NO_TIMESTAMP
 
 
-class _Room(NamedTuple):
+class _FetchBudget(NamedTuple):
     """The remaining budget of a fetch. The first batch of a response may exceed `max_bytes`."""
 
     max_bytes: int
@@ -197,7 +198,7 @@ class PartitionLogs:
         self.transactions = Transactions(engine)
 
     def append(
-        self, batches: Sequence[Produced], timeout: float | None = DEFAULT_TIMEOUT
+        self, batches: Sequence[ProducedBatch], timeout: float | None = DEFAULT_TIMEOUT
     ) -> list[Appended | KafkaliteError]:
         """Append batches; return when they are as durable as the store promises, and visible.
 
@@ -207,7 +208,7 @@ class PartitionLogs:
         sealed = [one.attempt[0] if one.attempt else _outcome(_seal, one) for one in batches]
         sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch, one.principal) for one in batches]
         operations: dict[int, Operation] = {}
-        added: dict[ProducerOf, list[TopicPartition]] = {}
+        added: dict[TransactionalProducer, list[TopicPartition]] = {}
         for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
             is_next = sequence is None or self.order.receive(sequence)
             if isinstance(batch, SealedBatch):
@@ -234,12 +235,12 @@ class PartitionLogs:
         ]
         return list(map(self._in_order, sequenced, outcomes))
 
-    def append_requests(self, requests: Sequence[Sequence[Produced]]) -> list[list[Appended | KafkaliteError]]:
+    def append_requests(self, requests: Sequence[Sequence[ProducedBatch]]) -> list[list[Appended | KafkaliteError]]:
         """Append the batches of several requests with a shared flush, and return the outcomes by request."""
         outcomes = iter(self.append([batch for request in requests for batch in request]))
         return [list(islice(outcomes, len(request))) for request in requests]
 
-    def log_start_offsets(self, batches: Iterable[Produced]) -> list[int]:
+    def log_start_offsets(self, batches: Iterable[ProducedBatch]) -> list[int]:
         """Return the log start offset of each batch's partition, which must exist."""
         log_ids = [one.topic.log_id(one.partition) for one in batches]
         return self._engine.read(lambda snapshot: [snapshot.log_start_offset(log_id) for log_id in log_ids])
@@ -253,14 +254,14 @@ class PartitionLogs:
         return outcome
 
     def _operation(
-        self, produced: Produced, batch: SealedBatch, added: dict[ProducerOf, list[TopicPartition]]
+        self, produced: ProducedBatch, batch: SealedBatch, added: dict[TransactionalProducer, list[TopicPartition]]
     ) -> Operation:
         """Build a batch's operation. `added` collects the partitions that one commit adds to each transaction."""
         topic, number, _, transactional_id, may_begin, *_ = produced
         append = Append(topic.log_id(number), batch, topic)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])
-        producer = ProducerOf(transactional_id, batch.producer_id, batch.producer_epoch)
+        producer = TransactionalProducer(transactional_id, batch.producer_id, batch.producer_epoch)
         topic_partition = TopicPartition(topic.name, number)
         others = added.setdefault(producer, [])
         if may_begin:
@@ -270,7 +271,7 @@ class PartitionLogs:
         )
 
     def fetch(
-        self, wanted: Sequence[Wanted], max_bytes: int, *, reads_committed: bool = False
+        self, wanted: Sequence[FetchRange], max_bytes: int, *, reads_committed: bool = False
     ) -> list[FetchedPartition | KafkaliteError]:
         """Fetch batches from partitions in turn, up to `max_bytes` in total, but at least one batch.
 
@@ -279,14 +280,14 @@ class PartitionLogs:
         outcomes: list[FetchedPartition | KafkaliteError] = []
         size = count = 0
         for one in wanted:
-            room = _Room(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
+            room = _FetchBudget(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
             outcomes.append(_outcome(self._fetch, one, room, reads_committed))
             if isinstance(outcomes[-1], FetchedPartition):
                 size += sum(map(len, outcomes[-1].batches))
                 count += len(outcomes[-1].batches)
         return outcomes
 
-    def _fetch(self, wanted: Wanted, room: _Room, reads_committed: bool) -> FetchedPartition:
+    def _fetch(self, wanted: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
         log_id = wanted.topic.log_id(wanted.partition)
         found, rows = self._look_up(wanted, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
@@ -314,7 +315,7 @@ class PartitionLogs:
         fetched = found._replace(batches=batches)
         return self._committed(wanted, fetched) if reads_committed else fetched
 
-    def _committed(self, wanted: Wanted, fetched: FetchedPartition) -> FetchedPartition:
+    def _committed(self, wanted: FetchRange, fetched: FetchedPartition) -> FetchedPartition:
         """Add the list of aborted transactions to a fetch.
 
         If a marker is not published yet, or compaction has just removed it, the fetch ends before that transaction's
@@ -345,7 +346,7 @@ class PartitionLogs:
         return fetched._replace(aborted=aborted)
 
     def _look_up(
-        self, wanted: Wanted, log_id: int, room: _Room, reads_committed: bool
+        self, wanted: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool
     ) -> tuple[FetchedPartition, Sequence[BatchRow]]:
         """Return the partition's bounds, and the next batches that fit: at least one for the first partition."""
 
@@ -403,13 +404,13 @@ def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
         return error.with_traceback(None)
 
 
-def check_all(batches: Sequence[Produced]) -> list[Produced]:
+def check_all(batches: Sequence[ProducedBatch]) -> list[ProducedBatch]:
     """Check the records of one request's batches. This is the costly part of an append, and any thread can do it."""
     budget = request_budget(sum(len(one.batch) for one in batches))
     return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
 
 
-def check_quickly(batches: Sequence[Produced]) -> list[Produced] | None:
+def check_quickly(batches: Sequence[ProducedBatch]) -> list[ProducedBatch] | None:
     """Like `check_all`, for the event loop. Return None if the batches are too large, or may be recompressed."""
     if any(one.topic.settings["compression_type"] != "producer" for one in batches):
         return None
@@ -426,7 +427,9 @@ def request_budget(size: int) -> Budget:
     )
 
 
-def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[SealedBatch, Checked]:
+def _check(
+    produced: ProducedBatch, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES
+) -> tuple[SealedBatch, Checked]:
     topic, partition, batch, *_ = produced
     topic.log_id(partition)  # raises UnknownPartitionError
     produce_rules.check_size(topic, len(batch))
@@ -438,14 +441,17 @@ def _check(produced: Produced, budget: Budget, max_bytes: int = MAX_DECOMPRESSED
     return produce_rules.apply(topic, sealed, checked.max_timestamp), checked
 
 
-def _seal(produced: Produced) -> SealedBatch:
+def _seal(produced: ProducedBatch) -> SealedBatch:
     topic, checked = produced.topic, produced.checked or _check(produced, request_budget(len(produced.batch)))
     if isinstance(checked, KafkaliteError):
         raise checked
-    sealed, max_timestamp = checked[0], checked[1].max_timestamp
+    sealed, summary = checked
+    max_timestamp = summary.max_timestamp
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
     if attributes & TRANSACTIONAL and produced.transactional_id is None:
-        raise RefusalError(REFUSALS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id")
+        raise RefusalError(
+            AUTHORIZATION_ERRORS["TRANSACTIONAL_ID"], "a batch of a transaction needs its transactional id"
+        )
     if attributes & TRANSACTIONAL and sealed.producer_id < 0:
         raise InvalidRecordError("a batch of a transaction needs a producer id")
     if sealed.producer_id >= FIRST_RECEIPT_ID and not attributes & TRANSACTIONAL:

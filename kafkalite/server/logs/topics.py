@@ -32,7 +32,7 @@ MAX_SUBSCRIPTION_LENGTH: Final = 256 * 1024
 T = TypeVar("T")
 
 
-def check_count(count: int) -> int:
+def check_partition_count(count: int) -> int:
     """Return a number of partitions that a client may choose; raises `InvalidPartitionsError`, `RefusalError`."""
     if count > MAX_PARTITIONS_PER_REQUEST:
         raise RefusalError(
@@ -60,12 +60,12 @@ def check_replicas(assignments: Iterable[Sequence[int]], brokers: Collection[int
         )
 
 
-def repeated(names: Iterable[T]) -> set[T]:
+def duplicates(names: Iterable[T]) -> set[T]:
     """Return what a request names more than once."""
     return {name for name, count in Counter(names).items() if count > 1}
 
 
-def named_twice(name: str | None) -> RefusalError:
+def duplicate_topic_error(name: str | None) -> RefusalError:
     """Return the error for a topic that a request would change twice."""
     return RefusalError(
         ErrorCode.INVALID_REQUEST, f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once"
@@ -124,11 +124,11 @@ class ServedTopics:
     def create(self, name: str, partitions: int, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
         with self._creating:
-            self.refuse_known(name)
+            self.check_absent(name)
             self._store.topic(name, partitions=partitions, config=settings)
         return self._engine.topic(name)
 
-    def refuse_known(self, name: str) -> None:
+    def check_absent(self, name: str) -> None:
         """Raise `TopicSettingsError` if there is a topic of that name."""
         with contextlib.suppress(UnknownTopicError):
             self._engine.topic(name)

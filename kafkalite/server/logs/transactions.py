@@ -47,7 +47,7 @@ from kafkalite.system import clock
 EventFor = Callable[[Snapshot], Event]
 
 
-class ProducerOf(NamedTuple):
+class TransactionalProducer(NamedTuple):
     """A producer that names its transactional id."""
 
     transactional_id: str
@@ -68,7 +68,7 @@ class Transactions:
         )
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record, both raw and decoded."""
-        self._firsts: tuple[int, dict[TopicPartition, int]] = -1, {}
+        self._first_offsets: tuple[int, dict[TopicPartition, int]] = -1, {}
         """An end offset of the transaction log, and where the first open transaction of each partition began then."""
 
     def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
@@ -76,16 +76,16 @@ class Transactions:
         _check_name(name)
         return self._apply(name, lambda _: Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
 
-    def add_partitions(self, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> None:
+    def add_partitions(self, producer: TransactionalProducer, logs: Mapping[TopicPartition, int]) -> None:
         """Add partitions, by log id. A power failure may undo this, but only along with everything after it."""
-        self._apply(producer.transactional_id, lambda found: _added(found, producer, logs), waits=False)
+        self._apply(producer.transactional_id, lambda found: _add_event(found, producer, logs), waits=False)
 
-    def add_group(self, producer: ProducerOf, group_id: str) -> None:
+    def add_group(self, producer: TransactionalProducer, group_id: str) -> None:
         """Add a group, with the same durability as `add_partitions`."""
         event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: {}})
         self._apply(producer.transactional_id, lambda _: event, waits=False)
 
-    def end(self, producer: ProducerOf, *, is_commit: bool, gets_epoch: bool) -> TransactionalId:
+    def end(self, producer: TransactionalProducer, *, is_commit: bool, gets_epoch: bool) -> TransactionalId:
         """Commit or abort a transaction, in one atomic commit; see `state_machine.End`."""
         event = End(
             producer.producer_id, producer.epoch, clock.now_ms(), is_commit, new_producer_id() if gets_epoch else -1
@@ -115,7 +115,7 @@ class Transactions:
             event = event_for(snapshot)
             if isinstance(event, Add | End):
                 _check_name(name)
-                _refuse_stranger(read(snapshot, name), event.producer_id)
+                _check_producer_id(read(snapshot, name), event.producer_id)
             after, appends = self._step(snapshot, name, event)
             found[:] = [after]
             return appends
@@ -134,7 +134,7 @@ class Transactions:
     def batch(
         self,
         snapshot: Snapshot,
-        producer: ProducerOf,
+        producer: TransactionalProducer,
         topic_partition: TopicPartition,
         append: Append,
         may_begin: bool,
@@ -147,7 +147,7 @@ class Transactions:
         """
         name = producer.transactional_id
         known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
-        _refuse_stranger(known, producer.producer_id)
+        _check_producer_id(known, producer.producer_id)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
@@ -168,20 +168,20 @@ class Transactions:
             and other.partition < topic.partition_count
             and not topic.settings["key_index"]
         }
-        event = _added(snapshot, producer, logs | {topic_partition: append.log_id})
+        event = _add_event(snapshot, producer, logs | {topic_partition: append.log_id})
         return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
 
     def offsets(
         self,
         snapshot: Snapshot,
-        producer: ProducerOf,
+        producer: TransactionalProducer,
         group_id: str,
         offsets: Mapping[TopicPartition, Committed],
         may_begin: bool,
     ) -> list[Append]:
         """Return the appends for transactional offsets. Raises `ProducerFencedError`, `TransactionStateError`."""
         known = read(snapshot, producer.transactional_id)
-        _refuse_stranger(known, producer.producer_id)
+        _check_producer_id(known, producer.producer_id)
         refuse_fenced(known, producer.producer_id, producer.epoch)
         if not may_begin and group_id not in known.offsets:
             raise TransactionStateError(
@@ -211,13 +211,13 @@ class Transactions:
 
     def stable_end(self, snapshot: Snapshot, topic: TopicState, partition: int, end: int) -> int:
         """Return the last stable offset of a partition whose high watermark is `end`."""
-        version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._firsts
+        version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._first_offsets
         if version != known:
             firsts = {}
             for one in self.open(snapshot):
                 for added, offset in one.partitions.items():
                     firsts[added] = min(offset, firsts.get(added, offset))
-            self._firsts = version, firsts
+            self._first_offsets = version, firsts
         for _, begin in ending_transactions(self._engine, snapshot, topic, [partition]) if version else ():
             end = min(end, begin)
         return min(end, firsts.get(TopicPartition(topic.name, partition), end))
@@ -264,7 +264,7 @@ def _check_name(name: str) -> None:
         raise InvalidRequestError(str(error)) from error
 
 
-def _refuse_stranger(known: TransactionalId, producer_id: int) -> None:
+def _check_producer_id(known: TransactionalId, producer_id: int) -> None:
     """Raise `UnknownTransactionalIdError` for a producer id that the transactional id never had, or has forgotten."""
     if known.producer_id >= 0 and producer_id not in (known.producer_id, known.previous_producer_id):
         raise UnknownTransactionalIdError(
@@ -272,6 +272,6 @@ def _refuse_stranger(known: TransactionalId, producer_id: int) -> None:
         )
 
 
-def _added(snapshot: Snapshot, producer: ProducerOf, logs: Mapping[TopicPartition, int]) -> Add:
+def _add_event(snapshot: Snapshot, producer: TransactionalProducer, logs: Mapping[TopicPartition, int]) -> Add:
     begins = {topic_partition: snapshot.log_end_offset(log_id) for topic_partition, log_id in logs.items()}
     return Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)

@@ -3,8 +3,8 @@
 Initially every client may do everything. Once there is an ACL, a client may do only what an ACL allows (see
 `storage.access.acls`). DENY takes precedence over ALLOW. The users in `super_users` may always do everything.
 
-Persistent queries run with the rights of their runner, so whoever can write their definitions can read and write every
-topic. WRITE on that topic therefore also needs ALTER on the cluster, with which a user could grant that anyway.
+Persistent queries run with the permissions of their runner, so whoever can write their definitions can read and write
+every topic. WRITE on that topic therefore also needs ALTER on the cluster, with which a user could grant that anyway.
 
 An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its epoch,
 which the server compares with that of its cached rules. It reloads the ACLs only if they changed.
@@ -69,7 +69,7 @@ class Rules:
         self._cached_allows = lru_cache(MAX_CACHED_DECISIONS)(self._allows)
 
     @property
-    def remembered(self) -> int:
+    def cached_decisions(self) -> int:
         """The number of cached decisions."""
         return self._cached_allows.cache_info().currsize
 
@@ -140,7 +140,7 @@ class Authorizer:
             self.rules()
         return self.had_users
 
-    def locks_out(self, client: ClientIdentity, acls: Iterable[Acl]) -> bool:
+    def would_lock_out(self, client: ClientIdentity, acls: Iterable[Acl]) -> bool:
         """Return whether these would be the first ACLs, and would prevent the client from changing them."""
         if not self.rules().is_open:
             return False

@@ -6,10 +6,10 @@ from typing import Final
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.protocol.error_codes import ErrorCode
 
-Rights = Mapping[ResourceType, AclOperation]
+RequiredPermissions = Mapping[ResourceType, AclOperation]
 """What an API needs: one operation for each type of resource that it touches."""
 
-REFUSALS: Final[Mapping[ResourceType, ErrorCode]] = {
+AUTHORIZATION_ERRORS: Final[Mapping[ResourceType, ErrorCode]] = {
     "TOPIC": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     "GROUP": ErrorCode.GROUP_AUTHORIZATION_FAILED,
     "CLUSTER": ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
@@ -35,5 +35,5 @@ OPERATIONS: Final[Mapping[AclOperation, int]] = {
 }
 """Kafka's numbers."""
 
-NOT_ASKED: Final = -(2**31)
+OPERATIONS_OMITTED: Final = -(2**31)
 """The authorized operations in a response to a client that did not request them."""

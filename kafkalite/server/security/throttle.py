@@ -20,7 +20,7 @@ MAX_BUCKETS: Final = 10_000
 """With more buckets, the emptier half is forgotten."""
 
 
-class Bucket:
+class LeakyBucket:
     """The bytes of a quota that have not leaked yet."""
 
     def __init__(self, now: float) -> None:
@@ -43,7 +43,7 @@ class Throttle:
 
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
-        self._buckets: dict[tuple[str, Entity], Bucket] = {}
+        self._buckets: dict[tuple[str, Entity], LeakyBucket] = {}
 
     def wait_ms(self, name: str, user: str, client_id: str, size: int) -> int:
         """Count a client's bytes against the quota `name`, and return the throttle time."""
@@ -58,7 +58,7 @@ class Throttle:
             if len(self._buckets) >= MAX_BUCKETS:
                 by_bytes = sorted(self._buckets.items(), key=lambda item: item[1].left(rate, now))
                 self._buckets = dict(by_bytes[MAX_BUCKETS // 2 :])
-            bucket = self._buckets[name, sharing] = Bucket(now)
+            bucket = self._buckets[name, sharing] = LeakyBucket(now)
         return math.ceil(1000 * bucket.add(size, rate, now))
 
     def max_fetch_bytes(self, user: str, client_id: str, limit: int) -> int:

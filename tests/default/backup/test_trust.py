@@ -360,7 +360,7 @@ def test_commits_are_not_added_across_an_unfinished_generation(site: Site) -> No
     upload(site)
     bucket = Bucket(site.url)
     last = archive.decode(bucket, name_of("log", 2), bucket.get(name_of("log", 2)), with_pieces=True)
-    forge(site, last.name, msgpack.packb(last._replace(start=archive.NOWHERE, pieces=[])))
+    forge(site, last.name, msgpack.packb(last._replace(start=archive.NO_POSITION, pieces=[])))
     archive.write(bucket, last._replace(name=name_of("log", 3)))
     with pytest.raises(CorruptRecordError, match="snapshot that is missing"):
         site.restored()

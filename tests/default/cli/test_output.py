@@ -20,7 +20,7 @@ def test_table_without_rows_has_its_heading(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_facts_stand_below_each_other_and_keep_brackets(capsys: pytest.CaptureFixture[str]) -> None:
-    output.print_facts({"a": "[bold]x[/]", "long": "one\ntwo", "none": None})
+    output.print_fields({"a": "[bold]x[/]", "long": "one\ntwo", "none": None})
     assert capsys.readouterr().out == "a     [bold]x[/]\nlong  one\n      two\nnone  -\n"
 
 
@@ -31,7 +31,7 @@ def test_json_is_one_line_whatever_it_holds(capsys: pytest.CaptureFixture[str]) 
 
 
 def test_bytes_that_are_no_text_are_base64() -> None:
-    assert [output.plain("key", data) for data in (None, b"", "ä".encode(), b"\xff")] == [
+    assert [output.json_member("key", data) for data in (None, b"", "ä".encode(), b"\xff")] == [
         {"key": None}, {"key": ""}, {"key": "ä"}, {"key_base64": "/w=="},
     ]  # fmt: skip
 
@@ -48,13 +48,18 @@ def test_sizes(number: int, text: str) -> None:
 
 
 def test_spans_counts_and_plurals() -> None:
-    assert [output.span(seconds) for seconds in (0.0123, 1, 59.94, 125)] == ["12 ms", "1.0 s", "59.9 s", "2 min 05 s"]
+    assert [output.format_duration(seconds) for seconds in (0.0123, 1, 59.94, 125)] == [
+        "12 ms",
+        "1.0 s",
+        "59.9 s",
+        "2 min 05 s",
+    ]
     assert [output.plural(n, "record") for n in (0, 1, 2000)] == ["0 records", "1 record", "2,000 records"]
 
 
 def test_moments_are_utc_and_absurd_timestamps_numbers() -> None:
-    assert output.moment(1_357_016_400_123) == "2013-01-01T05:00:00.123Z"
-    assert output.moment(2**60) == str(2**60)
+    assert output.format_timestamp(1_357_016_400_123) == "2013-01-01T05:00:00.123Z"
+    assert output.format_timestamp(2**60) == str(2**60)
 
 
 def test_progress_in_a_pipe_says_nothing(capsys: pytest.CaptureFixture[str]) -> None:

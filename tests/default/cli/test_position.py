@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.cli.position import parse, span_ms
+from kafkalite.cli.position import duration_ms, parse
 
 BOUNDS = {0: (5, 20), 1: (0, 3)}
 Topic = kafkalite.Topic[Any, Any]
@@ -80,6 +80,6 @@ def test_what_is_no_place_is_told_with_examples(text: str) -> None:
 
 
 def test_span_units() -> None:
-    assert [span_ms(text) for text in ("1ms", "1s", "1m", "1.5h", "1d", "1w", "1m30s")] == [
+    assert [duration_ms(text) for text in ("1ms", "1s", "1m", "1.5h", "1d", "1w", "1m30s")] == [
         1, 1000, 60_000, 5_400_000, 86_400_000, 604_800_000, 90_000,
     ]  # fmt: skip

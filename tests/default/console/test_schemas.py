@@ -5,7 +5,7 @@ from pathlib import Path
 
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
-from kafkalite.console.schemas import Subjects
+from kafkalite.console.schemas import SchemaOperations
 from kafkalite.registry import Registry
 from tests.conftest import OpenStore
 
@@ -17,7 +17,7 @@ def avro(*names: str, indent: int | None = None) -> Schema:
 
 def test_subjects_versions_and_diffs(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "shop.klite")
-    subjects = Subjects(store)
+    subjects = SchemaOperations(store)
     assert subjects.subjects()["rows"] == []
     with Registry(store, port=0) as registry, SchemaRegistryClient({"url": registry.url}) as client:
 

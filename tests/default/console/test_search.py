@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite.console import search as searching
-from kafkalite.console.search import Cursor, Filter, Raw, RawRecord, search, start
+from kafkalite.console.search import Cursor, Raw, RawRecord, RecordFilter, search, start
 from tests.conftest import OpenStore
 
 
@@ -19,7 +19,7 @@ def store(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
     return open_store(tmp_path / "shop.klite")
 
 
-def pages(topic: Raw, cursor: Cursor, wanted: Filter, limit: int, *, backward: bool) -> Iterator[list[RawRecord]]:
+def pages(topic: Raw, cursor: Cursor, wanted: RecordFilter, limit: int, *, backward: bool) -> Iterator[list[RawRecord]]:
     remaining = None
     while remaining != 0:
         page = search(topic, cursor, wanted.matches, lambda one: {"record": one}, limit, backward=backward)
@@ -30,7 +30,7 @@ def pages(topic: Raw, cursor: Cursor, wanted: Filter, limit: int, *, backward: b
         yield [row["record"] for row in page.records]
 
 
-def found(topic: Raw, position: str, wanted: Filter, at: str = "", limit: int = 10) -> list[RawRecord]:
+def found(topic: Raw, position: str, wanted: RecordFilter, at: str = "", limit: int = 10) -> list[RawRecord]:
     cursor = start(topic, position, at)
     return [one for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for one in page]
 
@@ -52,8 +52,8 @@ def test_uneven_partitions_are_merged_by_time(
     everything = sorted(topic.read(), key=lambda one: one.timestamp_ms)
     for text, limit in ("", 40), ("77", 1), ("1", 15), ("no such text", 5):
         expected = [one for one in everything if text.encode() in (one.value or b"") + b" " + (one.key or b"")]
-        assert found(topic, "oldest", Filter(text=text), limit=limit) == expected
-        assert found(topic, "newest", Filter(text=text), limit=limit) == expected[::-1]
+        assert found(topic, "oldest", RecordFilter(text=text), limit=limit) == expected
+        assert found(topic, "newest", RecordFilter(text=text), limit=limit) == expected[::-1]
 
 
 def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Store) -> None:
@@ -61,7 +61,7 @@ def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Stor
     for number in range(3):
         topic.append_many([b""] * 50, partition=number, timestamps_ms=[draw.randrange(9) for _ in range(50)])
     for position, offsets in ("oldest", range(50)), ("newest", range(49, -1, -1)):
-        records = found(topic, position, Filter())
+        records = found(topic, position, RecordFilter())
         assert [[one.offset for one in records if one.partition == number] for number in range(3)] == [[*offsets]] * 3
 
 
@@ -69,11 +69,15 @@ def test_a_search_starts_at_a_time_or_an_offset(store: kafkalite.Store) -> None:
     topic = store.topic("orders", partitions=2)
     for number in 0, 1:
         topic.append_many([b""] * 5, partition=number, timestamps_ms=range(number * 1000, 10_000, 2000))
-    assert [one.timestamp_ms for one in found(topic, "time", Filter(), "1970-01-01T00:00:07")] == [7000, 8000, 9000]
-    assert [one.timestamp_ms for one in found(topic, "offset", Filter(), "4")] == [8000, 9000]
+    assert [one.timestamp_ms for one in found(topic, "time", RecordFilter(), "1970-01-01T00:00:07")] == [
+        7000,
+        8000,
+        9000,
+    ]
+    assert [one.timestamp_ms for one in found(topic, "offset", RecordFilter(), "4")] == [8000, 9000]
     cursor = start(topic, "offset", "2", 1)
     topic.delete_records({1: 4})
-    assert [[one.offset for one in page] for page in pages(topic, cursor, Filter(), 9, backward=False)] == [[4]]
+    assert [[one.offset for one in page] for page in pages(topic, cursor, RecordFilter(), 9, backward=False)] == [[4]]
 
 
 @pytest.mark.parametrize(
@@ -101,5 +105,5 @@ def test_what_is_displayed_can_be_found(
     key: bytes | None, value: bytes | None, headers: Any, wanted: dict[str, Any], hit: tuple[str, str] | None
 ) -> None:
     record: RawRecord = kafkalite.Record("orders", 0, 0, 0, key, value, tuple(headers))
-    shown = Filter(**wanted).hit(record) if Filter(**wanted).matches(record) else None
+    shown = RecordFilter(**wanted).hit(record) if RecordFilter(**wanted).matches(record) else None
     assert (shown and (shown["part"], shown["text"])) == hit

@@ -246,17 +246,17 @@ def test_a_full_target_is_waited_for(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
-    commit = mirror.Session._commit
+    commit = mirror.MirrorSession._commit
     left = failures
 
-    def failing(self: mirror.Session, records: mirror.PendingCommit) -> int:
+    def failing(self: mirror.MirrorSession, records: mirror.MirrorCommit) -> int:
         nonlocal left
         left -= 1
         if left >= 0:
             raise kafkalite.StoreFullError("the disk is full")
         return commit(self, records)
 
-    monkeypatch.setattr(mirror.Session, "_commit", failing)
+    monkeypatch.setattr(mirror.MirrorSession, "_commit", failing)
 
     def end(status: Status) -> None:
         if status.records == 101:
@@ -289,9 +289,9 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
     shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
-    start, sessions = mirror.Session.__init__, []
+    start, sessions = mirror.MirrorSession.__init__, []
 
-    def start_session(session: mirror.Session, *arguments: Any) -> None:
+    def start_session(session: mirror.MirrorSession, *arguments: Any) -> None:
         sessions.append(session)
         if len(sessions) == 1:
             raise kafkalite.OutcomeUnknownError("the claim has timed out")
@@ -299,7 +299,7 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
         if len(sessions) == 2:
             copy.producer(transactional_id=f"kafkalite-mirror-{shop.admin.cluster_id}").close()
 
-    monkeypatch.setattr(mirror.Session, "__init__", start_session)
+    monkeypatch.setattr(mirror.MirrorSession, "__init__", start_session)
     mirroring = Mirror(shop.path, copy.path, progress=lambda status: status.lag or mirroring.stop())
     mirroring.run()
     assert len(sessions) == 3

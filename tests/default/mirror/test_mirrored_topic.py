@@ -15,8 +15,8 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import TopicSettingsError
 from kafkalite.formats.records import kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror, progress
-from kafkalite.server.logs.partition_log import Appended, PartitionLogs, Produced
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
+from kafkalite.server.logs.transactions import TransactionalProducer
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import offsets, rows
 from tests.kit.wire_client import one_record_batch
@@ -48,9 +48,9 @@ class OpenTransaction:
     def __init__(self, store: Store, name: str, key: bytes = b"key") -> None:
         self._logs = PartitionLogs(engine_of(store))
         claimed = self._logs.transactions.claim(name, 900_000, None)
-        self._producer = ProducerOf(name, claimed.producer_id, claimed.epoch)
+        self._producer = TransactionalProducer(name, claimed.producer_id, claimed.epoch)
         batch = one_record_batch(key, b"in a transaction", self._producer[1:], 0, is_transactional=True)
-        (outcome,) = self._logs.append([Produced(engine_of(store).topic(name), 0, batch, name, may_begin=True)])
+        (outcome,) = self._logs.append([ProducedBatch(engine_of(store).topic(name), 0, batch, name, may_begin=True)])
         assert isinstance(outcome, Appended)
 
     def end(self, *, is_commit: bool) -> None:

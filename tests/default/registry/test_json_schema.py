@@ -14,7 +14,7 @@ OPEN = {"type": "object"}
 STRING, NUMBER, INTEGER, NULL = ({"type": kind} for kind in ("string", "number", "integer", "null"))
 
 
-def parse(document: Any, **references: Any) -> json_constraints.Node:
+def parse(document: Any, **references: Any) -> json_constraints.SchemaNode:
     return json_constraints.translate(document, references.items(), is_strict=True)
 
 

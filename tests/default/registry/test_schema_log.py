@@ -2,7 +2,7 @@
 
 import kafkalite
 from kafkalite.registry.schema_log import SchemaLog
-from kafkalite.registry.subjects import Change, Subjects, new_version
+from kafkalite.registry.subjects import Change, RegistryState, new_version
 
 
 def version(subject: str, schema_id: int) -> Change:
@@ -13,7 +13,7 @@ def test_a_decision_is_taken_again_if_another_registry_was_first(store: kafkalit
     log, other = SchemaLog(store), SchemaLog(store)
     ids = []
 
-    def decide(subjects: Subjects) -> tuple[int, list[Change]]:
+    def decide(subjects: RegistryState) -> tuple[int, list[Change]]:
         ids.append(subjects.next_id())
         if len(ids) == 1:
             other.run(lambda _: (None, [version("a", 1)]))

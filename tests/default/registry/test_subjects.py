@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.registry import Registry
-from kafkalite.registry.subjects import Subjects
+from kafkalite.registry.subjects import RegistryState
 from tests.default.registry.test_server import call
 
 CONFLUENTS = [
@@ -59,7 +59,7 @@ def test_a_topic_of_confluents_registry_is_continued(store: kafkalite.Store) -> 
 
 
 def test_records_of_others_have_no_effect(caplog: pytest.LogCaptureFixture) -> None:
-    subjects = Subjects()
+    subjects = RegistryState()
     keys = [None, b"", b"\xff", b"[" * 100_000, b"5", b"{}", b'{"keytype":"SCHEMA"}']
     wrong: list[object] = [None, [], 5]
     keys += [json.dumps({"keytype": "SCHEMA", "subject": subject, "version": 1}).encode() for subject in wrong]

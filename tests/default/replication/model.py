@@ -20,7 +20,7 @@ import random
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kafkalite.replication.in_sync import InSync, Progress, after_takeover
+from kafkalite.replication.in_sync import FollowerProgress, InSync, after_takeover
 from kafkalite.storage.recovery import JournalEnd
 
 MIN_IN_SYNC = 2
@@ -271,7 +271,7 @@ class World:
         session = self.draw.random()
         other.session = host.number, host.term, session
         host.sessions[other.number] = session, other.copy
-        host.rules.followers[other.number] = Progress(other.copy, common)
+        host.rules.followers[other.number] = FollowerProgress(other.copy, common)
 
     def follow(self, host: Host, _: Host) -> None:
         """A follower gets some of the journal. Its answer is on the way."""
@@ -292,15 +292,15 @@ class World:
             leader = self.hosts[number]
             current, copy = leader.sessions.get(other, (None, ""))
             if leader.role == "leader" and current == session:
-                leader.rules.followers[other] = max(leader.rules.followers[other], Progress(copy, end, began))
+                leader.rules.followers[other] = max(leader.rules.followers[other], FollowerProgress(copy, end, began))
 
     def append(self, host: Host, _: Host) -> None:
-        if host.role == "leader" and host.published >= host.rules.found.position:
+        if host.role == "leader" and host.published >= host.rules.initial_end.position:
             self.appended += 1
             host.log.append((host.epoch, self.appended))
 
     def publish(self, host: Host, _: Host) -> None:
-        first = max(host.published + 1, host.rules.found.position)
+        first = max(host.published + 1, host.rules.initial_end.position)
         ends = range(len(host.log), first - 1, -1) if host.role == "leader" else ()
         if end := next((end for end in ends if host.rules.publish(JournalEnd(end, 0))), 0):
             is_same = self.published[:end] == host.log[: min(end, len(self.published))]
@@ -316,9 +316,12 @@ class World:
             return
         rules = host.rules
         for began, published in host.reads:
-            if rules.is_proved(0 if self.broken == "reads without a proof" else began) and not self.is_forced:
+            if (
+                rules.is_leadership_verified(0 if self.broken == "reads without a proof" else began)
+                and not self.is_forced
+            ):
                 assert host.published >= published, "a stale read"
-        host.reads = [one for one in host.reads[-3:] if not rules.is_proved(one[0])]
+        host.reads = [one for one in host.reads[-3:] if not rules.is_leadership_verified(one[0])]
         rules.round += 1
         host.reads.append((rules.round, len(self.published)))
         if self.draw.random() < 0.3 and self.record.term == host.term:
@@ -328,12 +331,12 @@ class World:
         """Any replica may seem late, or to have caught up."""
         if host.role != "leader" or host.record is None:
             return
-        rules, found, before = host.rules, host.rules.found, set(host.rules.waits_for)
+        rules, found, before = host.rules, host.rules.initial_end, set(host.rules.waits_for)
         late = [copy for copy in sorted(before - {host.copy}) if self.draw.random() < 0.3]
         caught_up = [copy for _, copy in host.sessions.values() if copy not in late and self.draw.random() < 0.6]
         if self.broken == "adds without what it found":
-            rules.found = rules.published
-        wanted, rules.found = rules.propose(caught_up, late), found
+            rules.initial_end = rules.published
+        wanted, rules.initial_end = rules.propose(caught_up, late), found
         if self.broken == "adds before it waits":
             rules.waits_for = before
         if wanted is not None:

@@ -13,10 +13,11 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, UnsupportedError
 from kafkalite.replication import host as host_module
-from kafkalite.replication.connection import COPY, HELLO, Message, connect, facts
-from kafkalite.replication.etcd import Found
-from kafkalite.replication.host import Host, ask_host
+from kafkalite.replication.connection import COPY, HELLO, Message, connect, json_body
+from kafkalite.replication.etcd import VersionedValue
+from kafkalite.replication.host import Host
 from kafkalite.replication.record import LeadershipRecord
+from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
@@ -68,10 +69,10 @@ def test_a_second_host_of_the_same_name_is_told_what_to_do(tmp_path: Path) -> No
 def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, epoch: int) -> None:
     host = Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [VersionedValue(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     stranger = Mock()
     assert not host._is_copied(
-        stranger, Message(HELLO, epoch, body=facts(versions=own_versions(), leader="b:1", store="id")), etcd
+        stranger, Message(HELLO, epoch, body=json_body(versions=own_versions(), leader="b:1", store="id")), etcd
     )
     assert not stranger.send.called
 
@@ -81,15 +82,15 @@ def test_a_host_that_waits_for_a_copy_survives_a_greeting_without_sense(tmp_path
     port = free_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [VersionedValue(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, etcd)
-        until(lambda: ask_host(host.members["a"]))
+        until(lambda: request_status(host.members["a"]))
         with contextlib.closing(connect(("127.0.0.1", port + 1), 60)) as stranger:
             stranger.send(Message(HELLO, 2, body=body))
             with pytest.raises(ConnectionError):
                 stranger.receive()
-        assert ask_host(host.members["a"])
+        assert request_status(host.members["a"])
         host.stop()
         waiting.result()
 
@@ -113,12 +114,12 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
     port = free_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
-    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
+    etcd.get.return_value = [VersionedValue(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, etcd)
-        until(lambda: ask_host(host.members["a"]))
+        until(lambda: request_status(host.members["a"]))
         with contextlib.closing(connect(("127.0.0.1", port + 1), 60)) as leader:
-            leader.send(Message(HELLO, 2, body=facts(versions=own_versions(), leader="b:1", store="id")))
+            leader.send(Message(HELLO, 2, body=json_body(versions=own_versions(), leader="b:1", store="id")))
             leader.receive()
             leader.send(Message(COPY, 2))
             until((tmp_path / "store-received").exists)

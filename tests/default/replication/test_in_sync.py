@@ -1,6 +1,6 @@
 """The rules of the in-sync replicas at their boundaries. `model` runs them together, in random order."""
 
-from kafkalite.replication.in_sync import InSync, Progress, after_takeover
+from kafkalite.replication.in_sync import FollowerProgress, InSync, after_takeover
 from kafkalite.storage.recovery import JournalEnd
 
 END = JournalEnd(20, 0)
@@ -9,7 +9,7 @@ END = JournalEnd(20, 0)
 def leader(in_sync: str, **positions: int) -> InSync:
     """The leader `a`, which took over with a journal that ends at 20 and is published up to 10."""
     rules = InSync("a", list(in_sync), END, JournalEnd(10, 0))
-    rules.followers = {copy: Progress(copy, position) for copy, position in positions.items()}
+    rules.followers = {copy: FollowerProgress(copy, position) for copy, position in positions.items()}
     return rules
 
 
@@ -50,13 +50,13 @@ def test_an_in_sync_replica_without_published_data_needs_a_new_id() -> None:
 def test_a_read_needs_later_answers_of_all_followers_or_of_etcd() -> None:
     rules = leader("abc", b=20, c=20)
     rules.round_in_etcd = 1
-    assert not rules.is_proved(1)  # its predecessor may have published up to 20
+    assert not rules.is_leadership_verified(1)  # its predecessor may have published up to 20
     assert rules.publish(END)
-    assert rules.is_proved(1)
-    rules.followers["b"] = Progress("b", 20, 2)
-    assert not rules.is_proved(2)
-    rules.followers["c"] = Progress("c", 20, 2)
-    assert rules.is_proved(2)
+    assert rules.is_leadership_verified(1)
+    rules.followers["b"] = FollowerProgress("b", 20, 2)
+    assert not rules.is_leadership_verified(2)
+    rules.followers["c"] = FollowerProgress("c", 20, 2)
+    assert rules.is_leadership_verified(2)
 
 
 def test_only_an_in_sync_replica_takes_over() -> None:

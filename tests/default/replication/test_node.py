@@ -31,15 +31,15 @@ from kafkalite.replication.connection import (
     STALLED,
     STATUS,
     TAIL,
-    Connection,
     Message,
+    ReplicationConnection,
     connect,
-    facts,
+    json_body,
 )
-from kafkalite.replication.etcd import Found, Unanswered
+from kafkalite.replication.etcd import EtcdUnavailableError, VersionedValue
 from kafkalite.replication.host import _brokers
-from kafkalite.replication.member import Member, parse_peers
-from kafkalite.replication.node import Node
+from kafkalite.replication.member import ClusterMember, parse_peers
+from kafkalite.replication.node import ReplicationNode
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.versions import own_versions
 from kafkalite.replication.watchdog import Watchdog
@@ -50,7 +50,7 @@ from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 
-NOTHING = Found(None, 0)
+NOTHING = VersionedValue(None, 0)
 HOUR = 3600.0
 
 
@@ -63,8 +63,8 @@ def store(tmp_path: Path, open_store: OpenStore) -> Store:
 def etcd() -> Mock:
     """An etcd that writes what it is told, and cannot be read."""
     etcd = Mock()
-    etcd.get.side_effect = Unanswered("no etcd here")
-    etcd.replace.side_effect = lambda _name, found, value: (True, Found(value, found.revision + 1))
+    etcd.get.side_effect = EtcdUnavailableError("no etcd here")
+    etcd.replace.side_effect = lambda _name, found, value: (True, VersionedValue(value, found.revision + 1))
     return etcd
 
 
@@ -83,34 +83,34 @@ def _raise(error: OSError) -> None:
 
 
 @pytest.fixture
-def node(store: Store, etcd: Mock, listening: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+def node(store: Store, etcd: Mock, listening: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReplicationNode]:
     monkeypatch.setattr(node_module, "ISOLATION_SECONDS", HOUR)  # its threads move the manual clock
     members = parse_peers("a=127.0.0.1:1,b=127.0.0.1:5,c=127.0.0.1:9")
-    node = Node(engine_of(store), "a", members, etcd, listening)
+    node = ReplicationNode(engine_of(store), "a", members, etcd, listening)
     yield node
     node.close()
 
 
 @pytest.fixture
-def peer(node: Node, listening: Mock) -> Iterator[Connection]:
+def peer(node: ReplicationNode, listening: Mock) -> Iterator[ReplicationConnection]:
     """A connection from another host, or from anybody."""
     with contextlib.closing(connect(listening.getsockname(), 3)) as peer:
         yield peer
 
 
-def take_over(node: Node) -> None:
+def take_over(node: ReplicationNode) -> None:
     record = LeadershipRecord(1, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
-    node._take_over(record, Found(record._asdict(), 1), NOTHING)
+    node._take_over(record, VersionedValue(record._asdict(), 1), NOTHING)
 
 
-def lead(node: Node) -> None:
+def lead(node: ReplicationNode) -> None:
     """Take over, and wait for no other host."""
     take_over(node)
     assert node.leader is not None
     node.leader.rules.waits_for = {node.copy}
 
 
-def test_a_host_that_ends_does_not_take_over_any_more(node: Node, etcd: Mock) -> None:
+def test_a_host_that_ends_does_not_take_over_any_more(node: ReplicationNode, etcd: Mock) -> None:
     """Its store may be closed by then, and the descriptor may belong to another file."""
     node.close()
     take_over(node)
@@ -119,10 +119,10 @@ def test_a_host_that_ends_does_not_take_over_any_more(node: Node, etcd: Mock) ->
 
 
 def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_published(
-    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The note is old if etcd was away. All copies have removed it, so nobody could lead any more."""
-    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", 3600.0)  # the other hosts are not there
     lead(node)
     until(lambda: node.is_leading)
     topic = store.topic("t")
@@ -135,11 +135,11 @@ def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_publishe
     node.leader.stop("test")
     until(lambda: node.leader is None)
     record = LeadershipRecord(node.epoch, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
-    node._take_over(record, Found(record._asdict(), 1), Found([noted.tail, noted.chain], 1))
+    node._take_over(record, VersionedValue(record._asdict(), 1), VersionedValue([noted.tail, noted.chain], 1))
     assert node.leader is not None
 
 
-def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
+def test_a_host_that_ended_uses_etcd_no_more(node: ReplicationNode, etcd: Mock) -> None:
     """Its successor has the same client, which is for one thread."""
     is_asking = threading.Event()
     askers: list[threading.Thread] = []
@@ -149,7 +149,7 @@ def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
         is_asking.set()
         node.ended.wait(60)
         is_asking.clear()
-        raise Unanswered("no etcd here")
+        raise EtcdUnavailableError("no etcd here")
 
     etcd.get.side_effect = get
     assert is_asking.wait(60)
@@ -159,10 +159,10 @@ def test_a_host_that_ended_uses_etcd_no_more(node: Node, etcd: Mock) -> None:
 
 
 def test_a_leader_that_fails_to_step_down_keeps_its_commits(
-    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the tail from before its epoch it would cut them off when it takes over again."""
-    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", 3600.0)  # the other hosts are not there
     lead(node)
     until(lambda: node.is_leading)
     store.topic("t").append(b"acknowledged")
@@ -175,27 +175,29 @@ def test_a_leader_that_fails_to_step_down_keeps_its_commits(
     assert node._follower.published.position == engine_of(store).index.positions().tail
 
 
-def test_a_leader_that_cannot_begin_leaves_the_lead_to_others(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_that_cannot_begin_leaves_the_lead_to_others(
+    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(FollowerJournal, "publish", Mock(side_effect=StoreFullError("the disk is full")))
     lead(node)
     until(lambda: node.leader is None)
 
 
-def test_a_cluster_begins_with_a_higher_epoch_than_its_store_had(node: Node) -> None:
+def test_a_cluster_begins_with_a_higher_epoch_than_its_store_had(node: ReplicationNode) -> None:
     """Clients of the store would ignore a leader of a lower one."""
     node._follower.begin(5)
-    node._found_cluster(NOTHING)
+    node._initialize_cluster(NOTHING)
     assert node.leader is not None
     assert node.leader.record.epoch == 6
 
 
-def test_a_host_goes_on_after_it_had_no_free_descriptor(peer: Connection) -> None:
+def test_a_host_goes_on_after_it_had_no_free_descriptor(peer: ReplicationConnection) -> None:
     peer.send(Message(STATUS))
-    assert peer.receive().facts["role"] == "follower"
+    assert peer.receive().json["role"] == "follower"
 
 
 def test_a_host_goes_on_after_it_could_start_no_thread(
-    node: Node, listening: Mock, monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, listening: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A limit of the system, which anybody may reach who can connect."""
     with monkeypatch.context() as patched:
@@ -204,65 +206,67 @@ def test_a_host_goes_on_after_it_could_start_no_thread(
             refused.receive()
     with contextlib.closing(connect(listening.getsockname(), 60)) as peer:
         peer.send(Message(STATUS))
-        assert peer.receive().facts["role"] == "follower"
+        assert peer.receive().json["role"] == "follower"
 
 
-def test_a_greeting_of_gigabytes_is_not_waited_for(peer: Connection) -> None:
+def test_a_greeting_of_gigabytes_is_not_waited_for(peer: ReplicationConnection) -> None:
     """Memory for it would be taken at once."""
     peer.socket.sendall(HEAD.pack(MAGIC, HELLO, 1, 0, 0, MAX_BYTES))
     with pytest.raises(ConnectionError):
         peer.receive()
 
 
-def test_the_leader_of_another_store_is_told_no_epoch(node: Node, peer: Connection) -> None:
+def test_the_leader_of_another_store_is_told_no_epoch(node: ReplicationNode, peer: ReplicationConnection) -> None:
     """It would end its own."""
-    node._promise(5)
-    peer.send(Message(HELLO, 1, body=facts(versions=own_versions(), leader="b:1", store="another")))
+    node._raise_epoch(5)
+    peer.send(Message(HELLO, 1, body=json_body(versions=own_versions(), leader="b:1", store="another")))
     with pytest.raises(ConnectionError):
         peer.receive()
 
 
-def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(node: Node, peer: Connection, listening: Mock) -> None:
+def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(
+    node: ReplicationNode, peer: ReplicationConnection, listening: Mock
+) -> None:
     """After the highest possible one, nobody could lead any more."""
     store = node.engine.journal.store_id.hex()
     node.record = LeadershipRecord(7, "b:1", ["b:1", "c:1"], "", store)
-    peer.send(Message(HELLO, (1 << 64) - 1, body=facts(versions=own_versions(), leader="b:1", store=store)))
+    peer.send(Message(HELLO, (1 << 64) - 1, body=json_body(versions=own_versions(), leader="b:1", store=store)))
     with pytest.raises(ConnectionError):
         peer.receive()
     assert node.epoch == 0
     with contextlib.closing(connect(listening.getsockname(), 3)) as leader:
-        leader.send(Message(HELLO, 7, body=facts(versions=own_versions(), leader="nobody", store=store)))
+        leader.send(Message(HELLO, 7, body=json_body(versions=own_versions(), leader="nobody", store=store)))
         assert leader.receive().kind == TAIL
     assert node.epoch == 7
 
 
 @pytest.mark.parametrize(("refusals", "is_dead"), [(1, False), (3, True)])
 def test_one_refused_connection_does_not_prove_a_death(
-    node: Node, monkeypatch: pytest.MonkeyPatch, refusals: int, *, is_dead: bool
+    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch, refusals: int, *, is_dead: bool
 ) -> None:
-    answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.TRIES
+    answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.PROBE_ATTEMPTS
     monkeypatch.setattr(node_module, "connect", Mock(side_effect=answers))
     node._probe_leader("b", 4)
-    assert node._suspected == (4 if is_dead else 0)
+    assert node._dead_leader_epoch == (4 if is_dead else 0)
 
 
 def test_a_long_step_of_a_follower_is_not_the_silence_of_its_leader(
-    node: Node, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node._session = leader = Mock()
     leader.receive.side_effect = [Message(PING, 1), ConnectionError()]
     monkeypatch.setattr(FollowerJournal, "publish", lambda *_: manual_clock.jump(HOUR))
     with pytest.raises(ConnectionError):
         node._follow(leader, 1)
-    assert clock.monotonic() - node._heard[1] < node_module.SILENCE
+    assert clock.monotonic() - node._last_heartbeat[1] < node_module.LEADER_TIMEOUT
 
 
-def test_a_refused_backup_shows_in_the_status_and_fails_no_health_check(node: Node) -> None:
+def test_a_refused_backup_shows_in_the_status_and_fails_no_health_check(node: ReplicationNode) -> None:
     node.backup_problem = lambda: "refused"
     assert (node.status()["problem"], node.failure()) == ("refused", "")
 
 
-def test_a_deposed_leader_does_not_replace_a_copy(node: Node) -> None:
+def test_a_deposed_leader_does_not_replace_a_copy(node: ReplicationNode) -> None:
     deposed = Mock()
     deposed.receive.return_value = Message(COPY, 1)
     node._session = Mock()
@@ -270,7 +274,7 @@ def test_a_deposed_leader_does_not_replace_a_copy(node: Node) -> None:
     assert not node.needs_copy
 
 
-def test_an_idle_leader_that_reaches_nobody_steps_down(node: Node, manual_clock: ManualClock) -> None:
+def test_an_idle_leader_that_reaches_nobody_steps_down(node: ReplicationNode, manual_clock: ManualClock) -> None:
     lead(node)
     until(lambda: node.is_leading)
     assert _brokers(node).leader == 1
@@ -279,31 +283,35 @@ def test_an_idle_leader_that_reaches_nobody_steps_down(node: Node, manual_clock:
     assert (_brokers(node).leader, _brokers(node).is_isolated) == (-1, True)
 
 
-def test_a_leader_that_reaches_a_follower_is_not_isolated(node: Node, manual_clock: ManualClock) -> None:
+def test_a_leader_that_reaches_a_follower_is_not_isolated(node: ReplicationNode, manual_clock: ManualClock) -> None:
     lead(node)
     until(lambda: node.is_leading and node._etcd_error)
     assert node.leader is not None
-    node.leader.reached += 2 * HOUR
+    node.leader.follower_contact_at += 2 * HOUR
     manual_clock.jump(2 * HOUR)
     assert not node.is_isolated
 
 
-def test_a_follower_without_etcd_names_the_leader_that_it_follows(node: Node, peer: Connection) -> None:
+def test_a_follower_without_etcd_names_the_leader_that_it_follows(
+    node: ReplicationNode, peer: ReplicationConnection
+) -> None:
     store = node.engine.journal.store_id.hex()
     node.record = LeadershipRecord(1, "b:1", ["a:1", "b:1"], "", store)
-    peer.send(Message(HELLO, 2, body=facts(versions=own_versions(), leader="c:1", store=store)))
+    peer.send(Message(HELLO, 2, body=json_body(versions=own_versions(), leader="c:1", store=store)))
     assert peer.receive().kind == TAIL
     assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)
 
 
-def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(node: Node, listening: Mock) -> None:
+def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(
+    node: ReplicationNode, listening: Mock
+) -> None:
     hello = Message(
-        HELLO, 1, body=facts(versions=own_versions(), leader="nobody", store=node.engine.journal.store_id.hex())
+        HELLO, 1, body=json_body(versions=own_versions(), leader="nobody", store=node.engine.journal.store_id.hex())
     )
     for got_damage in (False, True):
         with contextlib.closing(connect(listening.getsockname(), 60)) as leader:
             leader.send(hello)
-            tail = leader.receive().facts
+            tail = leader.receive().json
             assert tail["got_damage"] == got_damage
             leader.send(Message(DATA, 1, position=tail["boundaries"][-1][0], body=b"no frame"))
             with pytest.raises(ConnectionError):
@@ -311,19 +319,19 @@ def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(node: N
     assert not node.ended.is_set()
 
 
-def test_only_followers_may_forward_requests(node: Node, peer: Connection) -> None:
+def test_only_followers_may_forward_requests(node: ReplicationNode, peer: ReplicationConnection) -> None:
     """Without a secret any local process reaches the port, and could name any user."""
     lead(node)
-    node.answer = Mock()
-    peer.send(Message(FORWARD, body=facts(token="guessed")))
+    node.forwarded_handler = Mock()
+    peer.send(Message(FORWARD, body=json_body(token="guessed")))
     with pytest.raises(ConnectionError):
         peer.receive()
 
 
 def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
-    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leader_module, "LATE", 3600.0)  # the other hosts are not there
+    monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", 3600.0)  # the other hosts are not there
     lead(node)
     until(lambda: node.is_leading)
     assert node.leader is not None
@@ -346,58 +354,66 @@ def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
 
 
 def test_an_incompatible_leader_is_refused_before_its_epoch_is_promised(
-    node: Node, peer: Connection, caplog: pytest.LogCaptureFixture
+    node: ReplicationNode, peer: ReplicationConnection, caplog: pytest.LogCaptureFixture
 ) -> None:
     store, versions = node.engine.journal.store_id.hex(), own_versions() | {"format": 2}
-    peer.send(Message(HELLO, 1, body=facts(leader="b:1", store=store, versions=versions)))
+    peer.send(Message(HELLO, 1, body=json_body(leader="b:1", store=store, versions=versions)))
     answer = peer.receive()
-    assert (answer.kind, answer.epoch, answer.facts, node.epoch) == (REFUSED, 0, {"versions": own_versions()}, 0)
+    assert (answer.kind, answer.epoch, answer.json, node.epoch) == (REFUSED, 0, {"versions": own_versions()}, 0)
     until(lambda: "upgrade host a" in caplog.text)
 
 
-def test_a_leader_sends_nothing_to_an_incompatible_follower(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_leader_sends_nothing_to_an_incompatible_follower(
+    node: ReplicationNode, caplog: pytest.LogCaptureFixture
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as port:
-        node.members = {**node.members, "b": Member("b", "127.0.0.1", port.getsockname()[1] - 1)}
+        node.members = {**node.members, "b": ClusterMember("b", "127.0.0.1", port.getsockname()[1] - 1)}
         take_over(node)
-        with contextlib.closing(Connection(port.accept()[0], 60)) as follower:
-            assert follower.receive().facts["versions"] == own_versions()
+        with contextlib.closing(ReplicationConnection(port.accept()[0], 60)) as follower:
+            assert follower.receive().json["versions"] == own_versions()
             versions = own_versions() | {"protocol": 0}
-            follower.send(Message(TAIL, 2, body=facts(copy="", boundaries=[], published_era=0, versions=versions)))
+            follower.send(Message(TAIL, 2, body=json_body(copy="", boundaries=[], published_era=0, versions=versions)))
             with pytest.raises(ConnectionError, match="closed"):
                 follower.receive()
     assert "upgrade host b" in caplog.text
 
 
-def test_a_leader_of_the_previous_epoch_is_refused(node: Node, peer: Connection) -> None:
-    node._promise(5)
+def test_a_leader_of_the_previous_epoch_is_refused(node: ReplicationNode, peer: ReplicationConnection) -> None:
+    node._raise_epoch(5)
     peer.send(
-        Message(HELLO, 4, body=facts(versions=own_versions(), leader="b:1", store=node.engine.journal.store_id.hex()))
+        Message(
+            HELLO, 4, body=json_body(versions=own_versions(), leader="b:1", store=node.engine.journal.store_id.hex())
+        )
     )
     assert peer.receive()[:2] == (REFUSED, 5)
 
 
-def test_a_replica_that_is_not_in_sync_does_not_take_over(node: Node, etcd: Mock) -> None:
+def test_a_replica_that_is_not_in_sync_does_not_take_over(node: ReplicationNode, etcd: Mock) -> None:
     record = LeadershipRecord(1, "b:1", ["b:1", "c:1"], "", node.engine.journal.store_id.hex())
-    node._take_over(record, Found(record._asdict(), 1), NOTHING)
+    node._take_over(record, VersionedValue(record._asdict(), 1), NOTHING)
     assert not etcd.replace.called
 
 
 @pytest.fixture
-def followers(node: Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Connection]]:
+def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[ReplicationConnection]]:
     """The connections of `b` and `c` to this leader. They have its journal, and it is open."""
-    monkeypatch.setattr(leader_module, "LATE", HOUR)
+    monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", HOUR)
     with contextlib.ExitStack() as stack:
         ports = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "bc"}
-        moved = {name: Member(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
+        moved = {name: ClusterMember(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
         node.members, connections = {**node.members, **moved}, []
         take_over(node)
         assert node.leader is not None
         for name, port in ports.items():
-            connections.append(one := stack.enter_context(contextlib.closing(Connection(port.accept()[0], 60))))
+            connections.append(
+                one := stack.enter_context(contextlib.closing(ReplicationConnection(port.accept()[0], 60)))
+            )
             one.receive()
             one.send(
                 Message(
-                    TAIL, 2, body=facts(versions=own_versions(), copy=f"{name}:1", boundaries=[node.leader.rules.end])
+                    TAIL,
+                    2,
+                    body=json_body(versions=own_versions(), copy=f"{name}:1", boundaries=[node.leader.rules.end]),
                 )
             )
             acknowledge(node, one)
@@ -405,7 +421,7 @@ def followers(node: Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Conn
         yield connections
 
 
-def acknowledge(node: Node, follower: Connection, body: bytes = b"") -> None:
+def acknowledge(node: ReplicationNode, follower: ReplicationConnection, body: bytes = b"") -> None:
     assert node.leader is not None
     answer = Message(ACK, 2, position=node.leader.rules.end.position, body=body)
     follower.receive()
@@ -413,7 +429,7 @@ def acknowledge(node: Node, follower: Connection, body: bytes = b"") -> None:
 
 
 def test_a_read_waits_for_answers_to_later_messages(
-    node: Node, followers: list[Connection], monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, followers: list[ReplicationConnection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first answers may have waited in the network while this leader was paused, and another took over."""
     monkeypatch.setattr(leader_module, "ISOLATION_SECONDS", 60)
@@ -422,34 +438,38 @@ def test_a_read_waits_for_answers_to_later_messages(
     for one in followers:
         one.socket.recv(1, socket.MSG_PEEK)
     with ThreadPoolExecutor() as pool:
-        proof = pool.submit(leader.prove)
+        proof = pool.submit(leader.verify_leadership)
         until(lambda: leader.rules.round)
-        for is_proved in (False, True):
+        for is_leadership_verified in (False, True):
             for one in followers:
                 acknowledge(node, one)
                 one.socket.recv(1, socket.MSG_PEEK)  # the leader has taken the answer
-            assert leader.rules.is_proved(1) == is_proved
+            assert leader.rules.is_leadership_verified(1) == is_leadership_verified
         proof.result()
 
 
 @pytest.mark.usefixtures("followers")
-def test_without_its_followers_a_leader_asks_etcd(node: Node, etcd: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_its_followers_a_leader_asks_etcd(
+    node: ReplicationNode, etcd: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(leader_module, "ISOLATION_SECONDS", 60)
     leader = node.leader
     assert leader is not None
     record = leader.record._asdict()
-    etcd.get.side_effect = lambda *names: [Found(dict(record), 2), NOTHING][: len(names)]
-    leader.prove()
+    etcd.get.side_effect = lambda *names: [VersionedValue(dict(record), 2), NOTHING][: len(names)]
+    leader.verify_leadership()
     record.update(epoch=3, leader="b:1", term="another")
     with pytest.raises(NotLeaderError, match="another leader"):
-        leader.prove()
+        leader.verify_leadership()
 
 
-def test_a_segment_is_as_large_as_a_follower_has_room_for(node: Node, followers: list[Connection]) -> None:
+def test_a_segment_is_as_large_as_a_follower_has_room_for(
+    node: ReplicationNode, followers: list[ReplicationConnection]
+) -> None:
     leader = node.leader
     assert leader is not None
 
-    def follow(follower: Connection, room: int) -> None:
+    def follow(follower: ReplicationConnection, room: int) -> None:
         with contextlib.suppress(OSError):
             while True:
                 state = FULL if follower.receive().position > room else b""
@@ -466,7 +486,7 @@ def test_a_segment_is_as_large_as_a_follower_has_room_for(node: Node, followers:
 
 
 def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(
-    node: Node, followers: list[Connection], monkeypatch: pytest.MonkeyPatch
+    node: ReplicationNode, followers: list[ReplicationConnection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader, (first, _) = node.leader, followers
     assert leader is not None

@@ -3,12 +3,12 @@
 import contextlib
 import socket
 
-from kafkalite.replication.connection import STATUS, Connection, Message, connect
-from kafkalite.replication.port import MAX_STRANGERS, Port
+from kafkalite.replication.connection import STATUS, Message, ReplicationConnection, connect
+from kafkalite.replication.port import MAX_UNAUTHENTICATED, Port
 from tests.kit.manual_clock import until
 
 
-def echo(connection: Connection, greeting: Message) -> None:
+def echo(connection: ReplicationConnection, greeting: Message) -> None:
     while True:
         connection.send(greeting)
         greeting = connection.receive()
@@ -20,16 +20,16 @@ def test_strangers_replace_each_other_and_no_host() -> None:
     with contextlib.ExitStack() as stack:
         port = stack.enter_context(contextlib.closing(Port(listening, None, 3600, echo)))
 
-        def connected() -> Connection:
+        def connected() -> ReplicationConnection:
             until(lambda: not port._closing)
             return stack.enter_context(contextlib.closing(connect(address, 60)))
 
-        def is_answered(host: Connection) -> bool:
+        def is_answered(host: ReplicationConnection) -> bool:
             host.send(Message(STATUS))
             return host.receive().kind == STATUS
 
         assert is_answered(early := connected())
-        strangers = [connected() for _ in range(MAX_STRANGERS)]
+        strangers = [connected() for _ in range(MAX_UNAUTHENTICATED)]
         for oldest in range(3):
             strangers.append(connected())
             assert strangers[oldest].socket.recv(1) == b""

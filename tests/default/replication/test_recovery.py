@@ -6,7 +6,7 @@ import pytest
 
 from kafkalite.errors import ConfigError
 from kafkalite.replication import recovery
-from kafkalite.replication.etcd import Found
+from kafkalite.replication.etcd import VersionedValue
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.recovery import recover
 
@@ -14,9 +14,9 @@ from kafkalite.replication.recovery import recover
 def test_hosts_with_different_stores_are_not_mixed(monkeypatch: pytest.MonkeyPatch) -> None:
     """One of them may have lost its disk together with etcd, and begun a new cluster."""
     etcd, members = Mock(), parse_peers("a=h1,b=h2,c=h3")
-    etcd.get.return_value = [Found(None, 0)]
+    etcd.get.return_value = [VersionedValue(None, 0)]
     answers = iter({"copy": f"{name}:1", "store": "new" if name == "a" else "old", "epoch": 1} for name in "abc")
-    monkeypatch.setattr(recovery, "ask_host", lambda _: next(answers))
+    monkeypatch.setattr(recovery, "request_status", lambda _: next(answers))
     with pytest.raises(ConfigError, match="a: new, b: old, c: old"):
         recover(members, etcd, force=True)
     assert not etcd.replace.called

@@ -96,7 +96,7 @@ def test_a_fetch_of_a_damaged_batch_starts_a_pass(tmp_path: Path, monkeypatch: p
     on_damage = Mock()
     with filled(tmp_path) as store:
         running = Scrubber(engine_of(store), on_damage)
-        cluster = Replication(True, lambda: BROKERS, on_damage=running.suspect)
+        cluster = Replication(True, lambda: BROKERS, on_damage=running.verify_now)
         try:
             until(running.has_verified.is_set)
             assert not running.damage

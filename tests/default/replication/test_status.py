@@ -33,7 +33,7 @@ def host(name: str, role: str = "follower", **changes: Any) -> dict[str, Any]:
 )
 def test_status(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any], in_sync: str, status: int) -> None:
     answers = {"a": host("a", "leader"), "b": host("b"), "c": host("c")} | changes
-    monkeypatch.setattr(cluster, "ask", lambda *_: answers)
+    monkeypatch.setattr(cluster, "request_cluster_status", lambda *_: answers)
     result = CliRunner().invoke(cluster.status, ["127.0.0.1", "--json"], catch_exceptions=False)
     rows = [json.loads(line) for line in result.stdout.splitlines()]
     assert ("".join(row["host"] for row in rows if row["in_sync"]), result.exit_code) == (in_sync, status)

@@ -7,7 +7,7 @@ import pytest
 
 from kafkalite.errors import ConfigError, KafkaliteError, NotEnoughReplicasError
 from kafkalite.replication import recovery, replacing
-from kafkalite.replication.etcd import Found
+from kafkalite.replication.etcd import VersionedValue
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.status import summarize
@@ -52,8 +52,10 @@ def test_status_shows_versions_and_which_host_to_upgrade() -> None:
 def replaced(monkeypatch: pytest.MonkeyPatch, peers: str, in_sync: str, changes: dict[str, Any], etcd: Mock) -> None:
     """Replace b. `changes` has the answers of hosts that are not healthy, by address."""
     answers = {name: host(name, members=OLD_ADDRESSES, versions=own_versions()) for name in "abc"} | changes
-    monkeypatch.setattr(replacing, "ask_host", lambda member: answers.get(member.host, {}))
-    etcd.get.return_value = [Found(LeadershipRecord(2, "b:1", [f"{one}:1" for one in in_sync], "", "").to_write(), 7)]
+    monkeypatch.setattr(replacing, "request_status", lambda member: answers.get(member.host, {}))
+    etcd.get.return_value = [
+        VersionedValue(LeadershipRecord(2, "b:1", [f"{one}:1" for one in in_sync], "", "").to_write(), 7)
+    ]
     etcd.replace.return_value = True, None
     replacing.replace_host(parse_peers(peers), "b", etcd, is_own_etcd=False)
 
@@ -89,9 +91,9 @@ def test_a_refused_replacement_changes_nothing(
 def test_a_recovery_does_not_count_a_replaced_host(monkeypatch: pytest.MonkeyPatch) -> None:
     """etcd has lost the new address, and the operator passes the old one. Only a knows better."""
     etcd = Mock()
-    etcd.get.return_value = [Found(None, 0)]
+    etcd.get.return_value = [VersionedValue(None, 0)]
     known = {"a": OLD_ADDRESSES | {"b": ["new", 9092]}, "b": OLD_ADDRESSES, "c": OLD_ADDRESSES}
-    monkeypatch.setattr(recovery, "ask_host", lambda one: host(one.name, store="s", members=known[one.name]))
+    monkeypatch.setattr(recovery, "request_status", lambda one: host(one.name, store="s", members=known[one.name]))
     with pytest.raises(ConfigError, match="different --peers"):
         recovery.recover(parse_peers("a=a,b=b,c=c"), etcd, force=False)
     assert not etcd.replace.called

@@ -70,7 +70,9 @@ def test_requests_before_a_hostile_one_are_answered(client: WireClient, store: k
     assert is_closed(client)
 
 
-@pytest.mark.parametrize("size", [request_stream.RECEIVED - 200, request_stream.RECEIVED + 1, 3 << 20])
+@pytest.mark.parametrize(
+    "size", [request_stream.RECEIVE_BUFFER_BYTES - 200, request_stream.RECEIVE_BUFFER_BYTES + 1, 3 << 20]
+)
 def test_large_requests_arrive_whole(client: WireClient, store: kafkalite.Store, size: int) -> None:
     topic = store.topic("orders", max_message_bytes=8 << 20)
     value = bytes(range(256)) * (size // 256) + b"end"

@@ -33,8 +33,8 @@ from kafkalite.server import listener, request_stream
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.groups import admission
 from kafkalite.server.logs import partition_log, topics
-from kafkalite.server.logs.partition_log import PartitionLogs, Produced, Wanted
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.partition_log import FetchRange, PartitionLogs, ProducedBatch
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.server.server import Server, serve
 from kafkalite.system.loop.threads import READS, SCANS
 from tests.default.formats.records.test_batch import whole
@@ -125,11 +125,11 @@ def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypat
     logs, topic = PartitionLogs(engine_of(store)), store.topic("t")._state
     found = logs.transactions.claim("x", 900_000, None)
     fields = {"producer_id": found.producer_id, "producer_epoch": found.epoch, "attributes": envelope.TRANSACTIONAL}
-    logs.append([Produced(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])
-    logs.transactions.end(ProducerOf("x", found.producer_id, found.epoch), is_commit=False, gets_epoch=False)
+    logs.append([ProducedBatch(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])
+    logs.transactions.end(TransactionalProducer("x", found.producer_id, found.epoch), is_commit=False, gets_epoch=False)
     monkeypatch.setattr(log_reader, "read_batch", lambda *given: reads.append(None) or read_batch(*given))
     for offset in range(count):
-        [fetched] = logs.fetch([Wanted(topic, 0, offset, 1)], 1, reads_committed=True)
+        [fetched] = logs.fetch([FetchRange(topic, 0, offset, 1)], 1, reads_committed=True)
         assert fetched.aborted == [(found.producer_id, offset)]
     assert len(reads) <= 3 * count
 

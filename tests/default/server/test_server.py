@@ -15,7 +15,7 @@ from kafkalite.errors import ConfigError, UnsupportedError
 from kafkalite.protocol.apis.fetch import FETCH
 from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server.groups.classic_events import Answer
+from kafkalite.server.groups.classic_events import ClassicResponse
 from kafkalite.server.groups.classic_groups import ClassicGroups
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
@@ -104,7 +104,7 @@ def test_it_is_the_stores_server_until_its_groups_are_written(
 ) -> None:
     writing, may_end, was_server = threading.Event(), threading.Event(), []
 
-    def write(_: ClassicGroups, _step: object) -> list[Answer]:
+    def write(_: ClassicGroups, _step: object) -> list[ClassicResponse]:
         thread = threading.current_thread()
 
         def join() -> None:

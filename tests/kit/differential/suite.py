@@ -72,7 +72,7 @@ def on_kafkalite(name: str) -> Responses:
     with clock.installed(), kafkalite.serve(":memory:", port=0, config=KAFKALITE_SETTINGS) as server:
 
         def wait(seconds: float) -> None:
-            expiring = server._broker.coordinator.jump(lambda: clock.advance(seconds))
+            expiring = server._broker.coordinator.advance_clock(lambda: clock.advance(seconds))
             asyncio.run_coroutine_threadsafe(expiring, server._loop).result()
 
         with closing(Probe((server.host, server.port), "0" * 8, wait)) as probe:

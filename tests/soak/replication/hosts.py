@@ -16,7 +16,7 @@ from pathlib import Path
 
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import ask_host, summarize
+from kafkalite.replication.status import request_status, summarize
 from kafkalite.storage.journal import segment
 
 NAMES = "abc"
@@ -81,7 +81,7 @@ class Hosts:
         end = time.monotonic() + MAX_OUTAGE_S
         while True:
             self.start(())
-            rows = summarize({name: ask_host(member) for name, member in self.members.items()})
+            rows = summarize({name: request_status(member) for name, member in self.members.items()})
             if not any(row.problem for row in rows):
                 return next(row.host for row in rows if row.role == "leader")
             assert time.monotonic() < end, f"the cluster stays degraded: {rows}"

@@ -17,8 +17,8 @@ from kafkalite.replication import leader, node, watchdog
 from kafkalite.system import disk
 
 TIMEOUTS = {
-    leader: {"LATE": 0.8, "CONFIRM_TIMEOUT": 3.0, "IDLE": 0.1},
-    node: {"SILENCE": 1.2, "REST": 3.6},
+    leader: {"REPLICA_TIMEOUT": 0.8, "CONFIRM_TIMEOUT": 3.0, "HEARTBEAT_SECONDS": 0.1},
+    node: {"LEADER_TIMEOUT": 1.2, "TAKEOVER_BACKOFF": 3.6},
     watchdog: {"CHECK_SECONDS": 0.2, "STALL_SECONDS": 1.5},
 }
 PUT_TIMEOUT_S = 0.3

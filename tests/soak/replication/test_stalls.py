@@ -21,7 +21,7 @@ import pytest
 import kafkalite
 from kafkalite.backup import restore
 from kafkalite.errors import NotEnoughReplicasError
-from kafkalite.replication.status import ask_host
+from kafkalite.replication.status import request_status
 from tests.kit.manual_clock import until
 from tests.kit.replicas import NAMES, Replicas
 
@@ -116,7 +116,7 @@ def stall(hosts: Replicas, kind: str, draw: random.Random, register: Register) -
             stack.callback(hosts.signal, victim, signal.SIGCONT)
         if kind != "bucket":
             others = [one for name, one in hosts.members().items() if name != victim]
-            until(lambda: any(_leads_without(ask_host(one), victim) for one in others), f"{victim} is left out")
+            until(lambda: any(_leads_without(request_status(one), victim) for one in others), f"{victim} is left out")
             with kafkalite.connect("kafka://" + ",".join(one.bootstrap for one in others)) as store:
                 topic = store.topic("t", key=str, value=int)
                 for _ in range(2):  # the first number may have been stored before the stall

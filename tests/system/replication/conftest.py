@@ -30,7 +30,7 @@ def etcd(tmp_path: Path) -> Iterator[str]:
 @pytest.fixture
 def hosts(tmp_path: Path, etcd: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
     """None takes over only because this process stood still, and so its leader was silent."""
-    monkeypatch.setattr(node_module, "SILENCE", 3600.0)
+    monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3600.0)
     running = Hosts(tmp_path, etcd)
     yield running
     running.stop("abc")

@@ -57,7 +57,7 @@ def test_a_damaged_replica_is_replaced(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, mark: bytes, *, is_running: bool
 ) -> None:
     """Its index is intact, so nothing but the scrubber reads the damaged frame."""
-    monkeypatch.setattr(node_module, "SILENCE", 3.0)
+    monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3.0)
     expected, copy = healthy.values(name), healthy.node(name).copy
     healthy.stop("" if is_running else name)
     flip(tmp_path / name, mark)
@@ -92,7 +92,7 @@ def test_a_cluster_whose_replicas_are_all_damaged_keeps_committing(
     healthy.stop("c")
     for name in "ab":
         flip(tmp_path / name, MARKS[0])
-        healthy.node(name).scrubber.suspect()
+        healthy.node(name).scrubber.verify_now()
     until(lambda: all("cannot be read" in healthy.problems().get(name, "") for name in "ab"))
 
     def commits() -> bool:

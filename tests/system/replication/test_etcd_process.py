@@ -13,36 +13,36 @@ import pytest
 from kafkalite.errors import ConfigError
 from kafkalite.replication import etcd_process
 from kafkalite.replication import host as host_module
-from kafkalite.replication.etcd import Etcd, Unanswered
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
-from kafkalite.replication.host import NEW_HOST, Host, ask_host
-from kafkalite.replication.member import Member, parse_peers
+from kafkalite.replication.host import NEW_HOST, Host
+from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import peer_problems
+from kafkalite.replication.status import peer_problems, request_status
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
 from tests.system.replication.kit import needs_etcd
 
 
 @pytest.fixture
-def members() -> dict[str, Member]:
+def members() -> dict[str, ClusterMember]:
     return parse_peers(",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc"))
 
 
 @pytest.fixture
-def running(tmp_path: Path, members: dict[str, Member]) -> Iterator[dict[str, EtcdProcess]]:
+def running(tmp_path: Path, members: dict[str, ClusterMember]) -> Iterator[dict[str, EtcdProcess]]:
     running = {name: EtcdProcess(tmp_path / name, name, members, lambda _: True) for name in members}
     yield running
     for process in running.values():
         process.close()
 
 
-def is_member(member: Member) -> bool:
+def is_member(member: ClusterMember) -> bool:
     """Whether a host's own etcd answers, and has the others."""
     etcd = own_etcd([member])
     try:
         etcd.put("x", 1)
-    except Unanswered:
+    except EtcdUnavailableError:
         return False
     finally:
         etcd.close()
@@ -52,7 +52,7 @@ def is_member(member: Member) -> bool:
 @needs_etcd
 @pytest.mark.full
 def test_an_etcd_that_a_killed_process_left_behind_is_replaced_when_it_ends(
-    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+    tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
 ) -> None:
     until(lambda: all(map(is_member, members.values())))
     killed = running["c"]
@@ -67,7 +67,7 @@ def test_an_etcd_that_a_killed_process_left_behind_is_replaced_when_it_ends(
 @needs_etcd
 @pytest.mark.full
 def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
-    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+    tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
 ) -> None:
     until(lambda: all(map(is_member, members.values())))
     killed = running["c"]
@@ -77,7 +77,7 @@ def test_an_etcd_that_a_killed_process_left_behind_ends_with_the_next_one(
 
 
 def has_written(etcd: Etcd, value: str) -> bool:
-    with contextlib.suppress(Unanswered):
+    with contextlib.suppress(EtcdUnavailableError):
         etcd.put("key", value)
         return True
     return False
@@ -87,7 +87,7 @@ def has_written(etcd: Etcd, value: str) -> bool:
 @pytest.mark.full
 @pytest.mark.parametrize("has_directory", [False, True])
 def test_an_etcd_that_lost_its_data_joins_again(
-    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess], *, has_directory: bool
+    tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess], *, has_directory: bool
 ) -> None:
     """Its directory may be where a disk belongs, and be there without one."""
     until(lambda: all(map(is_member, members.values())))
@@ -102,7 +102,7 @@ def test_an_etcd_that_lost_its_data_joins_again(
 @needs_etcd
 @pytest.mark.full
 def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_change(
-    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+    tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
 ) -> None:
     """They would let a host lead that lacks acknowledged records."""
     until(lambda: all(map(is_member, members.values())))
@@ -133,9 +133,9 @@ def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path) -> None
     with ThreadPoolExecutor() as pool:
         try:
             running = [pool.submit(hosts[name].run) for name in "ab"]
-            until(lambda: all(ask_host(hosts[name].members[name]).get("role") == NEW_HOST for name in "ab"))
+            until(lambda: all(request_status(hosts[name].members[name]).get("role") == NEW_HOST for name in "ab"))
             running.append(pool.submit(hosts["c"].run))
-            until(lambda: len(ask_host(hosts["a"].members["a"]).get("in_sync", ())) == 3)
+            until(lambda: len(request_status(hosts["a"].members["a"]).get("in_sync", ())) == 3)
         finally:
             for host in hosts.values():
                 host.stop()
@@ -144,7 +144,7 @@ def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path) -> None
 
 
 @contextlib.contextmanager
-def started(directory: Path, members: dict[str, Member]) -> Iterator[None]:
+def started(directory: Path, members: dict[str, ClusterMember]) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for name in members:
             stack.callback(EtcdProcess(directory / name, name, members, lambda _: True).close)
@@ -190,7 +190,7 @@ def test_a_secret_for_other_addresses_is_refused(tmp_path: Path) -> None:
 
 @needs_etcd
 def test_an_etcd_that_cannot_start_says_why(
-    tmp_path: Path, members: dict[str, Member], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, members: dict[str, ClusterMember], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(etcd_process, "MAX_LOG_BYTES", 1)
     with (
@@ -220,7 +220,7 @@ def test_a_host_that_waits_says_for_whom(
                 pool.submit(host.run)
             expected = ("b refuses this host", "a refuses this host", "c does not answer", "etcd.log")
             until(lambda: all(text in caplog.text for text in expected))
-            assert "c does not answer" in ask_host(hosts[0].members["a"])["problem"]
+            assert "c does not answer" in request_status(hosts[0].members["a"])["problem"]
             assert "a runs with different --peers" in peer_problems(parse_peers(f"{peers},d=127.0.0.1:1"), "b")
         finally:
             for host in hosts:
@@ -230,7 +230,7 @@ def test_a_host_that_waits_says_for_whom(
 @needs_etcd
 @pytest.mark.full
 def test_a_host_at_an_unknown_address_does_not_become_a_fourth_member(
-    tmp_path: Path, members: dict[str, Member], running: dict[str, EtcdProcess]
+    tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
 ) -> None:
     until(lambda: all(map(is_member, members.values())))
     moved = members | {"c": members["c"]._replace(port=free_ports())}

@@ -45,7 +45,8 @@ from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchReques
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.replication import leader
 from kafkalite.replication import node as node_module
-from kafkalite.replication.host import Host, ask
+from kafkalite.replication.host import Host
+from kafkalite.replication.status import request_cluster_status
 from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.configs import BROKER
 from kafkalite.storage.replica.follower import FollowerJournal
@@ -218,7 +219,7 @@ def test_another_host_leads_if_the_disk_of_the_leader_is_full(
 ) -> None:
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
-    monkeypatch.setattr(node_module, "SILENCE", 3.0)
+    monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3.0)
     begin = FollowerJournal.begin
 
     def fail(follower: FollowerJournal, era: int) -> None:
@@ -261,7 +262,7 @@ def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
     node._end("test", needs_copy=True)
 
     def is_replaced() -> bool:
-        found = ask(f"127.0.0.1:{hosts.ports['a']}")["c"]
+        found = request_cluster_status(f"127.0.0.1:{hosts.ports['a']}")["c"]
         return found.get("role") == "follower" and found["copy"] != node.copy
 
     until(is_replaced)

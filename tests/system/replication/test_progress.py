@@ -31,7 +31,7 @@ def test_a_leader_whose_flushes_hang_is_replaced(hosts: Hosts, monkeypatch: pyte
 
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['b']}") as store:
         topic = store.topic("t")
-        monkeypatch.setattr(node_module, "SILENCE", 3.0)
+        monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3.0)
         monkeypatch.setattr(disk, "flush", hang)
         try:
             topic.append(b"once")

@@ -16,9 +16,10 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError
 from kafkalite.replication.connection import HELLO, Message, accept, connect
-from kafkalite.replication.etcd import Unanswered, existing_etcd
-from kafkalite.replication.host import Host, ask
+from kafkalite.replication.etcd import EtcdUnavailableError, existing_etcd
+from kafkalite.replication.host import Host
 from kafkalite.replication.secret import Secret, make_secret
+from kafkalite.replication.status import request_cluster_status
 from tests.default.server.kit import produce, sent
 from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
@@ -60,7 +61,7 @@ def test_hosts_with_a_secret_answer_nobody_without_it(hosts: Hosts, tmp_path: Pa
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     for other in (None, made(tmp_path / "other.pem")):
         with pytest.raises(kafkalite.KafkaTimeoutError, match="--secret"):
-            ask(f"127.0.0.1:{hosts.ports['b']}", other)
+            request_cluster_status(f"127.0.0.1:{hosts.ports['b']}", other)
     clients = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
     with WireClient("127.0.0.1", hosts.ports["a"]) as client:
         client.socket = clients.wrap_socket(client.socket, server_hostname="127.0.0.1")
@@ -125,7 +126,7 @@ def test_etcd_asks_for_a_password(etcd: str, monkeypatch: pytest.MonkeyPatch) ->
     with contextlib.closing(existing_etcd([etcd])) as client:
 
         def is_up() -> bool:
-            with contextlib.suppress(Unanswered):
+            with contextlib.suppress(EtcdUnavailableError):
                 client.put("x", 1)
                 return True
             return False
@@ -135,7 +136,7 @@ def test_etcd_asks_for_a_password(etcd: str, monkeypatch: pytest.MonkeyPatch) ->
         client.call("auth/role/add", {"name": "root"})
         client.call("auth/user/grant", {"user": "root", "role": "root"})
         client.call("auth/enable", {})
-        with pytest.raises(Unanswered):
+        with pytest.raises(EtcdUnavailableError):
             client.get("x")
     monkeypatch.setenv("ETCDCTL_USER", "root:Zebra: 7")
     with contextlib.closing(existing_etcd([etcd])) as client:

@@ -28,8 +28,8 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.mirror import Mirror
 from kafkalite.server.groups.share_member import ServedMember
-from kafkalite.server.logs.partition_log import Appended, FetchedPartition, PartitionLogs, Produced, Wanted
-from kafkalite.server.logs.transactions import ProducerOf
+from kafkalite.server.logs.partition_log import Appended, FetchedPartition, FetchRange, PartitionLogs, ProducedBatch
+from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.storage.repair.vacuum import vacuum
 from tests.kit.wire_client import one_record_batch
 
@@ -55,7 +55,7 @@ class State:
     """Whether each record is committed, by its serial number; None in an open transaction."""
     sequences: Counter[Any] = field(default_factory=Counter)
     last_batches: dict[tuple[str, int], bytes] = field(default_factory=dict)
-    producers: dict[str, ProducerOf] = field(default_factory=dict)
+    producers: dict[str, TransactionalProducer] = field(default_factory=dict)
     pending: dict[str, list[int]] = field(default_factory=dict)
     accepted: set[bytes] = field(default_factory=set)
     """What the share group has accepted."""
@@ -129,7 +129,7 @@ class Round:
             self.claim(who)
         elif draw < 0.88 and self.state.last_batches:
             (name, number), raw = self.random.choice(list(self.state.last_batches.items()))
-            self.logs.append([Produced(engine_of(self.store).topic(name), number, raw)])
+            self.logs.append([ProducedBatch(engine_of(self.store).topic(name), number, raw)])
             self.counts["repeated batches"] += 1
         elif draw < 0.93:
             self.store.topic("junk").append(self.random.randbytes(300_000))
@@ -166,7 +166,9 @@ class Round:
         number = KeyPartitions(topic.partition_count)[pair[0] or b""]
         place = (producer, name, number)
         raw = one_record_batch(*pair, producer, state.sequences[place], is_transactional=is_transactional)
-        (outcome,) = self.logs.append([Produced(topic, number, raw, who if is_transactional else None, may_begin=True)])
+        (outcome,) = self.logs.append(
+            [ProducedBatch(topic, number, raw, who if is_transactional else None, may_begin=True)]
+        )
         assert isinstance(outcome, Appended), (outcome, who)
         state.sequences[place] += 1
         if is_transactional:
@@ -176,13 +178,13 @@ class Round:
 
     def claim(self, who: str) -> None:
         found = self.logs.transactions.claim(who, 900_000, None)
-        self.state.producers[who] = ProducerOf(who, found.producer_id, found.epoch)
+        self.state.producers[who] = TransactionalProducer(who, found.producer_id, found.epoch)
         self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who, ()), False)
 
     def end(self, who: str, *, is_commit: bool) -> None:
         if who in self.state.pending:
             found = self.logs.transactions.end(self.state.producers[who], is_commit=is_commit, gets_epoch=who == "v2")
-            self.state.producers[who] = ProducerOf(who, found.producer_id, found.epoch)
+            self.state.producers[who] = TransactionalProducer(who, found.producer_id, found.epoch)
             self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who), is_commit)
 
     def update_counters(self) -> None:
@@ -312,7 +314,7 @@ class Round:
         """Fetch committed records as a Kafka client does, and advance the position."""
         topic, found = engine_of(self.store).topic(name), list[Pair]()
         while True:
-            wanted = Wanted(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
+            wanted = FetchRange(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
             (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
             if not isinstance(got, FetchedPartition):
                 raise got
@@ -339,7 +341,7 @@ class Round:
         state = self.state
         if state.is_stale:
             topic = engine_of(self.store).topic("log")
-            outcomes = self.logs.fetch([Wanted(topic, *place, 1) for place in state.positions.items()], 1)
+            outcomes = self.logs.fetch([FetchRange(topic, *place, 1) for place in state.positions.items()], 1)
             assert all(isinstance(one, OffsetOutOfRangeError | UnknownPartitionError) for one in outcomes), outcomes
             state.positions, state.fetched, state.is_stale = {}, [], False
             self.counts["resets of the assigned consumer"] += 1

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.cli.journal_walk import Damage, open_journal
+from kafkalite.cli.journal_walk import JournalDamage, open_journal
 from kafkalite.storage.journal import frame, segment
 from tests.default.cli.conftest import Run
 
@@ -130,7 +130,7 @@ def damaged(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 def positions(path: Path) -> list[int]:
     with open_journal(str(path)) as opened:
-        return [found.position for found in opened.walk() if not isinstance(found, Damage)]
+        return [found.position for found in opened.walk() if not isinstance(found, JournalDamage)]
 
 
 @pytest.mark.parametrize("which", ["first", "middle", "last of a segment", "last"])

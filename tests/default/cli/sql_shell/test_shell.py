@@ -19,7 +19,7 @@ from rich.cells import cell_len
 import kafkalite
 from kafkalite.cli.sql_shell.completion import KEYWORD_STYLE, STYLES, SqlCompleter, SqlLexer
 from kafkalite.cli.sql_shell.result_output import print_rows
-from kafkalite.cli.sql_shell.session import Session
+from kafkalite.cli.sql_shell.session import SqlSession
 from kafkalite.cli.sql_shell.shell import Shell
 from tests.kit.table import for_each
 
@@ -58,7 +58,7 @@ def type_in(shop: Path) -> Type:
         with create_pipe_input() as pipe, create_app_session(pipe, DummyOutput()):
             pipe.send_text(keys + CTRL_D)
             with redirect_stdout(screen), redirect_stderr(screen):
-                Shell(Session(str(shop))).run()
+                Shell(SqlSession(str(shop))).run()
         return re.sub(r"\([\d.]+ m?s\)", "(time)", screen.getvalue())
 
     return run

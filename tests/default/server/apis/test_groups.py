@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.local.groups import admin
-from kafkalite.mirror.group_offsets import GroupOffsets
+from kafkalite.mirror.group_offsets import GroupOffsetSync
 from kafkalite.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
 from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
 from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
@@ -163,7 +163,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
             assert [(one.group_id, one.partitions[0].committed) for one in opened.admin.groups()] == [("", 1)]
-        assert GroupOffsets(store, remote).committed() == {}
+        assert GroupOffsetSync(store, remote).committed() == {}
 
 
 def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Store) -> None:

@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, InvalidTimestampError, TopicSettingsError
 from kafkalite.formats.records import compression, envelope
-from kafkalite.server.logs.partition_log import FetchedPartition, PartitionLogs, Wanted
+from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.settings_script import BROKER, DELETE, GROUP, HOUR, PARTS, RECORDED, SET, TOPIC, Script
@@ -125,7 +125,7 @@ def test_a_client_s_batches_are_stored_with_the_topic_s_codec(
     assert [script.produce("t", 0, 0, value=b"abc" * 99, codec=sent) for sent in (0, compression.ZSTD)] == [0, 0]
     topic.append(b"abc" * 99)
     engine = engine_of(store)
-    [fetched] = PartitionLogs(engine).fetch([Wanted(engine.topic("t"), 0, 0, 1 << 20, end=4)], 1 << 20)
+    [fetched] = PartitionLogs(engine).fetch([FetchRange(engine.topic("t"), 0, 0, 1 << 20, end=4)], 1 << 20)
     assert isinstance(fetched, FetchedPartition)
     assert [envelope.parse(one).codec for one in fetched.batches] == [compression.CODECS[codec]] * 2
     assert [one.value for one in topic.read()] == [b"abc" * 99] * 5

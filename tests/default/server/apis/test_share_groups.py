@@ -642,7 +642,7 @@ def test_a_member_that_leaves_while_another_is_removed_stops_nothing(
         end()
 
     silent.member.end = end_slowly  # type: ignore[method-assign]
-    leaving.seen_at = silent.seen_at = -SESSION_TIMEOUT_S
+    leaving.last_request_at = silent.last_request_at = -SESSION_TIMEOUT_S
     begun.wait()
     assert two.beat(-1).error_code == 0
     has_left.set()

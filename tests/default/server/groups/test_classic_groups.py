@@ -15,7 +15,16 @@ from kafkalite.local.groups import admin
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.groups.classic_events import Answer, Heartbeat, Join, Joined, Leave, Leaving, Protocol, Sync
+from kafkalite.server.groups.classic_events import (
+    AssignmentProtocol,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicLeave,
+    ClassicResponse,
+    ClassicSync,
+    JoinResult,
+    LeavingMember,
+)
 from kafkalite.server.groups.classic_groups import ClassicGroups, new_member_id
 from kafkalite.system import clock
 from tests.default.storage.kit import Fault, abandon, reboot
@@ -62,8 +71,10 @@ def ask(groups: ClassicGroups, event: Any, group_id: str = "g") -> Any:
 
 
 def join(groups: ClassicGroups, member_id: str = "", group_id: str = "g") -> Any:
-    protocols = (Protocol("range", b"topics"),)
-    event = Join(next(numbers), member_id, new_member_id("client"), "consumer", protocols, 10_000, must_know_id=False)
+    protocols = (AssignmentProtocol("range", b"topics"),)
+    event = ClassicJoin(
+        next(numbers), member_id, new_member_id("client"), "consumer", protocols, 10_000, must_know_id=False
+    )
     return ask(groups, event, group_id)
 
 
@@ -71,7 +82,7 @@ def member(groups: ClassicGroups, group_id: str = "g") -> str:
     """The only member of a stable group."""
     joined = join(groups, group_id=group_id)
     member_id: str = joined.member_id
-    synced = ask(groups, Sync(next(numbers), member_id, joined.generation, {member_id: ALL}), group_id)
+    synced = ask(groups, ClassicSync(next(numbers), member_id, joined.generation, {member_id: ALL}), group_id)
     assert (synced.code, synced.assignment) == (ErrorCode.NONE, ALL)
     return member_id
 
@@ -110,7 +121,7 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     with pytest.raises(GroupNotEmptyError):
         store.admin.delete_group("g")
     served.commit("g", {T0: Committed(2)}, member_id, 1)
-    ask(served, Leave(next(numbers), (Leaving(member_id),)))
+    ask(served, ClassicLeave(next(numbers), (LeavingMember(member_id),)))
     assert admin.describe_group(engine_of(store), "g").state == "Empty"
     with store.consumer_group("g", ["t"]) as group:
         assert [record.value for record in group.records(until="end")] == [b"2"], "it goes on behind the clients"
@@ -127,7 +138,7 @@ def test_an_embedded_member_that_was_first_ends_the_clients_group(
     joined = join(served)
     with store.consumer_group("g", ["t"]) as group:
         assert group.poll(timeout=0)
-        refused = ask(served, Sync(next(numbers), joined.member_id, 1, {joined.member_id: ALL}))
+        refused = ask(served, ClassicSync(next(numbers), joined.member_id, 1, {joined.member_id: ALL}))
         assert refused.code is ErrorCode.REBALANCE_IN_PROGRESS
 
 
@@ -135,7 +146,7 @@ def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store
     member_id = member(served)
     with pytest.raises(ConfigError, match="'g' is a consumer group with members"), store.share_group("g", ["t"]):
         pass
-    ask(served, Leave(next(numbers), (Leaving(member_id),)))
+    ask(served, ClassicLeave(next(numbers), (LeavingMember(member_id),)))
     with store.share_group("g", ["t"]):
         assert admin.describe_group(engine_of(store), "g").type == "Share"
     assert join(served).code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
@@ -156,7 +167,7 @@ def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.Mon
         groups = ClassicGroups(engine_of(store))
         now[0] += 9_000
         assert groups.tick() == []
-        assert ask(groups, Heartbeat(1, members[0], 1)).code is ErrorCode.NONE
+        assert ask(groups, ClassicHeartbeat(1, members[0], 1)).code is ErrorCode.NONE
         now[0] += 1_000
         assert groups.tick() == []
         assert [len(one.members) for one in store.admin.groups()] == [1, 0]
@@ -179,21 +190,21 @@ def test_a_group_that_cannot_be_recorded_joins_again(store: kafkalite.Store, ser
     assert join(served) is None
     join(served, first.member_id)
     follower = next(one for one in served.get("g").members if one != first.member_id)
-    assert ask(served, Sync("follower", follower, 2)) is None
-    answers: list[Answer] = []
+    assert ask(served, ClassicSync("follower", follower, 2)) is None
+    answers: list[ClassicResponse] = []
     with Fault(1, lambda: OSError(5, "the disk is broken")):
-        answers += served.step("g", Sync("leader", first.member_id, 2, {first.member_id: ALL}))
-    assert {one.request: one.code for one in answers if not isinstance(one, Joined)} == {  # type: ignore[union-attr]
+        answers += served.step("g", ClassicSync("leader", first.member_id, 2, {first.member_id: ALL}))
+    assert {one.request: one.code for one in answers if not isinstance(one, JoinResult)} == {  # type: ignore[union-attr]
         "leader": ErrorCode.COORDINATOR_NOT_AVAILABLE,
         "follower": ErrorCode.COORDINATOR_NOT_AVAILABLE,
     }
-    assert ask(served, Heartbeat(1, first.member_id, 2)).code is ErrorCode.UNKNOWN_MEMBER_ID
+    assert ask(served, ClassicHeartbeat(1, first.member_id, 2)).code is ErrorCode.UNKNOWN_MEMBER_ID
     assert member(served)
 
 
 def test_groups_without_members_are_not_kept(served: ClassicGroups) -> None:
     for number in range(100):
-        assert ask(served, Heartbeat(1, "nobody", 1), f"g{number}").code is ErrorCode.UNKNOWN_MEMBER_ID
+        assert ask(served, ClassicHeartbeat(1, "nobody", 1), f"g{number}").code is ErrorCode.UNKNOWN_MEMBER_ID
     member_id = member(served)
-    ask(served, Leave(1, (Leaving(member_id),)))
+    ask(served, ClassicLeave(1, (LeavingMember(member_id),)))
     assert served._groups == {}

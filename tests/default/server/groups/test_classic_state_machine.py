@@ -10,23 +10,23 @@ import pytest
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.groups.classic_events import (
-    Answer,
-    Heartbeat,
-    Join,
-    Joined,
+    AssignmentProtocol,
+    ClassicGroupState,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicLeave,
+    ClassicResponse,
+    ClassicSync,
+    ClassicTick,
     JoinedMember,
-    Leave,
-    Leaving,
-    Left,
-    Protocol,
-    State,
-    Sync,
-    Synced,
-    Tick,
+    JoinResult,
+    LeaveResult,
+    LeavingMember,
+    SyncResult,
 )
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
 
-RANGE = (Protocol("range", b"topics"),)
+RANGE = (AssignmentProtocol("range", b"topics"),)
 
 
 class Script:
@@ -35,7 +35,7 @@ class Script:
     def __init__(self, group: ClassicGroup | None = None, **settings: Any) -> None:
         self.group = group or ClassicGroup("g", **settings)
         self.now = 1_000
-        self.answers: dict[Any, Answer] = {}
+        self.answers: dict[Any, ClassicResponse] = {}
         self._numbers = itertools.count(1)
 
     def send(self, event: Any) -> Any:
@@ -50,28 +50,28 @@ class Script:
         """Join as `name`: with an id that is known, or first for one."""
         new = f"{name}-{next(self._numbers)}"
         fields = {"must_know_id": False, "session_timeout_ms": 10_000, "rebalance_timeout_ms": 60_000} | fields
-        return self.send(Join(f"join {new}", member_id or "", new, "consumer", protocols, **fields))
+        return self.send(ClassicJoin(f"join {new}", member_id or "", new, "consumer", protocols, **fields))
 
     def sync(self, member_id: str, assignments: dict[str, bytes] | None = None, **fields: Any) -> Any:
         fields = {"generation": self.group.generation} | fields
-        return self.send(Sync(f"sync {next(self._numbers)}", member_id, assignments=assignments or {}, **fields))
+        return self.send(ClassicSync(f"sync {next(self._numbers)}", member_id, assignments=assignments or {}, **fields))
 
     def beat(self, member_id: str, generation: int | None = None, instance_id: str | None = None) -> ErrorCode:
         generation = self.group.generation if generation is None else generation
-        code: ErrorCode = self.send(Heartbeat(next(self._numbers), member_id, generation, instance_id)).code
+        code: ErrorCode = self.send(ClassicHeartbeat(next(self._numbers), member_id, generation, instance_id)).code
         return code
 
-    def leave(self, *members: Leaving) -> tuple[ErrorCode, ...]:
-        left = self.send(Leave(next(self._numbers), members))
-        assert isinstance(left, Left)
+    def leave(self, *members: LeavingMember) -> tuple[ErrorCode, ...]:
+        left = self.send(ClassicLeave(next(self._numbers), members))
+        assert isinstance(left, LeaveResult)
         return left.codes
 
     def tick(self, after_ms: int) -> None:
         self.now += after_ms
-        self.send(Tick())
+        self.send(ClassicTick())
 
     def last(self, name: str) -> Any:
-        """The answer to the last `Join` of this name."""
+        """The answer to the last `ClassicJoin` of this name."""
         return next(
             answer for request, answer in reversed(self.answers.items()) if str(request).startswith(f"join {name}")
         )
@@ -90,13 +90,13 @@ def stable(script: Script) -> tuple[str, str]:
     b = script.last("b").member_id
     assert script.sync(b) is None
     assert script.sync(a, {a: b"0", b: b"1"}).assignment == b"0"
-    assert script.group.state is State.STABLE
+    assert script.group.state is ClassicGroupState.STABLE
     return a, b
 
 
 def test_two_members_meet(script: Script) -> None:
     first = script.join("a")
-    assert first == Joined(
+    assert first == JoinResult(
         "join a-1", ErrorCode.NONE, "a-1", 1, "consumer", "range", "a-1", (JoinedMember("a-1", None, b"topics"),)
     )
     assert script.join("b") is None, "a has to join again first"
@@ -107,15 +107,15 @@ def test_two_members_meet(script: Script) -> None:
     assert (follower.generation, follower.leader, follower.members) == (2, "a-1", ())
     assert script.sync("b-2") is None, "the leader has not assigned yet"
     assert script.sync("a-1", {"a-1": b"0", "b-2": b"1"}).assignment == b"0"
-    assert [one.assignment for one in script.answers.values() if isinstance(one, Synced)] == [b"0", b"1"]
-    assert script.group.state is State.STABLE
+    assert [one.assignment for one in script.answers.values() if isinstance(one, SyncResult)] == [b"0", b"1"]
+    assert script.group.state is ClassicGroupState.STABLE
     assert script.sync("b-2").assignment == b"1", "it may ask again"
 
 
 def test_a_dynamic_member_joins_with_its_id_first(script: Script) -> None:
     asked = script.join("a", must_know_id=True)
     assert (asked.code, asked.member_id) == (ErrorCode.MEMBER_ID_REQUIRED, "a-1")
-    assert script.group.state is State.EMPTY
+    assert script.group.state is ClassicGroupState.EMPTY
     assert script.join("a", "a-1", must_know_id=True).code is ErrorCode.NONE
     script.join("b", must_know_id=True)
     script.tick(10_000)
@@ -126,10 +126,10 @@ def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
     a, _ = stable(script)
     asked = script.join("c", must_know_id=True)
     script.join("a", a)
-    script.leave(Leaving("b-2"))
-    assert script.group.state is State.PREPARING
+    script.leave(LeavingMember("b-2"))
+    assert script.group.state is ClassicGroupState.PREPARING
     script.join("c", asked.member_id)
-    assert script.group.state is State.COMPLETING
+    assert script.group.state is ClassicGroupState.COMPLETING
     assert len(script.last("a").members) == 2
 
 
@@ -137,7 +137,7 @@ def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
     ("fields", "code"),
     [
         ({"protocols": ()}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocols": (Protocol("sticky", b""),)}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
+        ({"protocols": (AssignmentProtocol("sticky", b""),)}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
         ({"member_id": "nobody"}, ErrorCode.UNKNOWN_MEMBER_ID),
         ({"member_id": "a-1", "instance_id": "i"}, ErrorCode.UNKNOWN_MEMBER_ID),
     ],
@@ -145,18 +145,18 @@ def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
 def test_joins_that_are_refused(script: Script, fields: dict[str, Any], code: ErrorCode) -> None:
     stable(script)
     assert script.join("c", **fields).code is code
-    assert script.group.state is State.STABLE
+    assert script.group.state is ClassicGroupState.STABLE
 
 
 def test_another_type_of_members_is_refused(script: Script) -> None:
     stable(script)
-    refused = script.send(Join("r", "", "c", "connect", RANGE, must_know_id=False))
+    refused = script.send(ClassicJoin("r", "", "c", "connect", RANGE, must_know_id=False))
     assert refused.code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
 def test_the_protocol_that_most_members_like_best_wins(script: Script) -> None:
-    def likes(*names: str) -> tuple[Protocol, ...]:
-        return tuple(Protocol(name, name.encode()) for name in names)
+    def likes(*names: str) -> tuple[AssignmentProtocol, ...]:
+        return tuple(AssignmentProtocol(name, name.encode()) for name in names)
 
     a = script.join("a", protocols=likes("range", "sticky", "own")).member_id
     script.join("b", protocols=likes("sticky", "range"))
@@ -172,7 +172,7 @@ def test_a_change_while_the_leader_assigns_begins_anew(script: Script) -> None:
     waiting = script.sync(b)
     assert waiting is None
     script.join("c")
-    assert [one.code for one in script.answers.values() if isinstance(one, Synced)][
+    assert [one.code for one in script.answers.values() if isinstance(one, SyncResult)][
         -1
     ] is ErrorCode.REBALANCE_IN_PROGRESS
     assert script.sync(a, {a: b"late"}).code is ErrorCode.REBALANCE_IN_PROGRESS
@@ -182,9 +182,9 @@ def test_a_change_while_the_leader_assigns_begins_anew(script: Script) -> None:
 def test_a_member_that_did_not_hear_is_told_again(script: Script) -> None:
     a, b = stable(script)
     assert script.join("b", b).generation == 2, "nothing has changed"
-    assert script.join("b", b, (Protocol("range", b"other topics"),)) is None
+    assert script.join("b", b, (AssignmentProtocol("range", b"other topics"),)) is None
     assert script.join("a", a).generation == 3
-    assert script.join("b", b, (Protocol("range", b"other topics"),)).generation == 3
+    assert script.join("b", b, (AssignmentProtocol("range", b"other topics"),)).generation == 3
     assert script.join("a", a).generation == 3
 
 
@@ -207,7 +207,7 @@ def test_who_does_not_join_again_in_time_is_left_behind(script: Script) -> None:
         script.beat(a)
         script.beat(b)
         script.tick(5_000)
-    assert script.group.state is State.COMPLETING
+    assert script.group.state is ClassicGroupState.COMPLETING
     assert list(script.group.members) == ["c-6"]
     assert script.last("c").leader == "c-6"
 
@@ -215,7 +215,7 @@ def test_who_does_not_join_again_in_time_is_left_behind(script: Script) -> None:
 def test_who_does_not_ask_for_its_assignment_in_time_is_left_behind(script: Script) -> None:
     a, b = stable(script)
     script.join("a", a)
-    script.join("b", b, (Protocol("range", b"new"),))
+    script.join("b", b, (AssignmentProtocol("range", b"new"),))
     assert script.sync(a, {a: b"0"}).assignment == b"0"
     for _ in range(12):
         script.beat(a)
@@ -226,11 +226,11 @@ def test_who_does_not_ask_for_its_assignment_in_time_is_left_behind(script: Scri
 
 def test_members_leave(script: Script) -> None:
     a, b = stable(script)
-    assert script.leave(Leaving("nobody"), Leaving(a)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
+    assert script.leave(LeavingMember("nobody"), LeavingMember(a)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE)
     assert script.group.leader == b
     script.group.is_changed = False
-    assert script.leave(Leaving(b)) == (ErrorCode.NONE,)
-    assert (script.group.state, script.group.generation, script.group.is_changed) == (State.EMPTY, 3, True)
+    assert script.leave(LeavingMember(b)) == (ErrorCode.NONE,)
+    assert (script.group.state, script.group.generation, script.group.is_changed) == (ClassicGroupState.EMPTY, 3, True)
     assert script.join("c").generation == 4
 
 
@@ -244,7 +244,7 @@ def static(script: Script) -> tuple[str, str]:
     b = script.last("b").member_id
     script.sync(b, instance_id="two")
     script.sync(a, {a: b"0", b: b"1"}, instance_id="one")
-    assert script.group.state is State.STABLE
+    assert script.group.state is ClassicGroupState.STABLE
     script.group.is_changed = False
     return a, b
 
@@ -260,13 +260,15 @@ def test_a_static_member_comes_back_to_its_assignment(script: Script) -> None:
     assert script.group.commit_code(b, 2, "two") is ErrorCode.FENCED_INSTANCE_ID
 
 
-@pytest.mark.parametrize(("kept", "state"), [([0, 1], State.STABLE), ([0], State.COMPLETING)])
+@pytest.mark.parametrize(("kept", "state"), [([0, 1], ClassicGroupState.STABLE), ([0], ClassicGroupState.COMPLETING)])
 def test_a_static_member_that_restarts_instead_of_revoking_causes_a_rebalance(
-    script: Script, kept: list[int], state: State
+    script: Script, kept: list[int], state: ClassicGroupState
 ) -> None:
     """Otherwise the second half of a cooperative rebalance never happens, and partition 1 has no owner."""
     owned = "0001 00000001 000174 ffffffff 00000001 000174 00000002 00000000 00000001"  # version 1: t-0 and t-1
-    member = script.join("a", protocols=(Protocol("range", bytes.fromhex(owned)),), instance_id="one").member_id
+    member = script.join(
+        "a", protocols=(AssignmentProtocol("range", bytes.fromhex(owned)),), instance_id="one"
+    ).member_id
     script.sync(member, {member: ConsumerProtocolAssignment(partitions={"t": kept}).write()}, instance_id="one")
     script.join("a", instance_id="one")
     assert script.group.state is state
@@ -289,9 +291,9 @@ def test_a_static_member_that_is_away_keeps_its_place(script: Script) -> None:
     for _ in range(7):
         script.beat(b, instance_id="two")
         script.tick(9_000)
-    assert script.group.state is State.COMPLETING
+    assert script.group.state is ClassicGroupState.COMPLETING
     assert b in script.group.members
-    assert script.leave(Leaving("", "two")) == (ErrorCode.NONE,), "an administrator removes it"
+    assert script.leave(LeavingMember("", "two")) == (ErrorCode.NONE,), "an administrator removes it"
 
 
 def test_a_second_process_with_the_same_instance_id_fences_the_first(script: Script) -> None:
@@ -299,7 +301,7 @@ def test_a_second_process_with_the_same_instance_id_fences_the_first(script: Scr
     script.join("c")
     assert script.join("a", a, instance_id="one") is None
     assert script.join("a", instance_id="one") is None
-    fenced = next(one for one in script.answers.values() if isinstance(one, Joined) and one.code)
+    fenced = next(one for one in script.answers.values() if isinstance(one, JoinResult) and one.code)
     assert fenced.code is ErrorCode.FENCED_INSTANCE_ID
 
 
@@ -312,7 +314,7 @@ def test_an_empty_group_may_wait_for_further_members() -> None:
     script.tick(2_000)
     assert script.join("b") is None
     script.tick(1_000)
-    assert script.group.state is State.PREPARING, "b came meanwhile"
+    assert script.group.state is ClassicGroupState.PREPARING, "b came meanwhile"
     script.tick(3_000)
     assert len(script.last("a").members) == 2
 
@@ -351,20 +353,24 @@ def test_every_request_is_answered_once_whatever_comes(seed: int, delay_ms: int)
             member = chance.choice(ids[-6:])
             instance = chance.choice([None, None, "one", "two"])
             generation = script.group.generation - chance.choice([0, 0, 0, 1])
-            protocols = chance.choice([RANGE, (*RANGE, Protocol("own", b"")), (Protocol("range", b"%d" % number),)])
+            protocols = chance.choice(
+                [RANGE, (*RANGE, AssignmentProtocol("own", b"")), (AssignmentProtocol("range", b"%d" % number),)]
+            )
             timeouts = chance.choice([200, 2_000]), chance.choice([300, 3_000])
             needs_id = chance.random() < 0.5
             event = chance.choice(
                 [
-                    Join(number, member, f"m{number}", "t", protocols, *timeouts, instance, must_know_id=needs_id),
-                    Join(number, "", f"m{number}", "t", protocols, *timeouts, must_know_id=needs_id),
-                    Sync(number, member, generation, dict.fromkeys(script.group.members, b"x"), instance),
-                    Heartbeat(number, member, generation, instance),
-                    Leave(number, (Leaving(member, instance),)),
-                    Tick(),
+                    ClassicJoin(
+                        number, member, f"m{number}", "t", protocols, *timeouts, instance, must_know_id=needs_id
+                    ),
+                    ClassicJoin(number, "", f"m{number}", "t", protocols, *timeouts, must_know_id=needs_id),
+                    ClassicSync(number, member, generation, dict.fromkeys(script.group.members, b"x"), instance),
+                    ClassicHeartbeat(number, member, generation, instance),
+                    ClassicLeave(number, (LeavingMember(member, instance),)),
+                    ClassicTick(),
                 ]
             )
-            sent.update([number] if not isinstance(event, Tick) else [])
+            sent.update([number] if not isinstance(event, ClassicTick) else [])
             script.send(event)
             ids += [one for one in [*script.group.members, *script.group.pending] if one not in ids]
             script.now += chance.choice([0, 1, 50, 400])

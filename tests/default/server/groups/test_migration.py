@@ -15,10 +15,10 @@ from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
-from kafkalite.server.groups.classic_events import Heartbeat, Join, Protocol, Sync
+from kafkalite.server.groups.classic_events import AssignmentProtocol, ClassicHeartbeat, ClassicJoin, ClassicSync
 from kafkalite.server.groups.classic_groups import ClassicGroups, new_member_id
 from kafkalite.server.groups.consumer_groups import ConsumerGroups
-from kafkalite.server.groups.coordinator import Groups
+from kafkalite.server.groups.coordinator import GroupsByProtocol
 from kafkalite.server.groups.migration import Migration
 from tests.default.local.groups.kit import filled
 from tests.default.server.groups.test_classic_groups import serving
@@ -42,7 +42,7 @@ class Server:
         self.start()
 
     def start(self) -> None:
-        self.groups = Groups(ClassicGroups(self._engine), ConsumerGroups(self._engine, 45_000))
+        self.groups = GroupsByProtocol(ClassicGroups(self._engine), ConsumerGroups(self._engine, 45_000))
         self.migration = Migration(self._engine, *self.groups)
         self.migration.resume()
 
@@ -65,19 +65,19 @@ class Member:
         self.rejoin()
 
     def rejoin(self) -> None:
-        protocols = (Protocol("sticky", b"\0\1" + TOPIC + NULL + listed(self.partitions)),)
-        event = Join(
+        protocols = (AssignmentProtocol("sticky", b"\0\1" + TOPIC + NULL + listed(self.partitions)),)
+        event = ClassicJoin(
             next(numbers), self.member_id, new_member_id("c"), "consumer", protocols, SESSION_MS, must_know_id=False
         )
         joined = self._server.ask(event)
         self.member_id, self.generation = joined.member_id, joined.generation
         assignments = {self.member_id: b"\0\1" + listed(self.leads_with) + self._user_data} if joined.members else {}
-        synced = self._server.ask(Sync(next(numbers), self.member_id, self.generation, assignments))
+        synced = self._server.ask(ClassicSync(next(numbers), self.member_id, self.generation, assignments))
         self.partitions = {*ConsumerProtocolAssignment.read(synced.assignment).partitions.get("t", ())}
 
     def beat(self) -> int:
         try:
-            return int(self._server.ask(Heartbeat(next(numbers), self.member_id, self.generation)).code)
+            return int(self._server.ask(ClassicHeartbeat(next(numbers), self.member_id, self.generation)).code)
         except RefusalError as error:
             return error.kafka_code
 

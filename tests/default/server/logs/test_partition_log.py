@@ -34,10 +34,10 @@ from kafkalite.server.logs.partition_log import (
     LATEST,
     Appended,
     FetchedPartition,
+    FetchRange,
     ListedOffset,
     PartitionLogs,
-    Produced,
-    Wanted,
+    ProducedBatch,
 )
 from kafkalite.system import clock
 from tests.default.formats.records.test_batch import whole
@@ -79,11 +79,11 @@ def undecodable() -> memoryview:
 
 
 def append(logs: PartitionLogs, store: kafkalite.Store, *batches: memoryview, partition: int = 0) -> list[Any]:
-    return logs.append([Produced(state(store), partition, one) for one in batches])
+    return logs.append([ProducedBatch(state(store), partition, one) for one in batches])
 
 
 def fetch(logs: PartitionLogs, store: kafkalite.Store, offset: int, max_bytes: int = MOST) -> FetchedPartition:
-    (found,) = logs.fetch([Wanted(state(store), 0, offset, max_bytes)], MOST)
+    (found,) = logs.fetch([FetchRange(state(store), 0, offset, max_bytes)], MOST)
     assert isinstance(found, FetchedPartition), found
     return found
 
@@ -158,15 +158,15 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
     store.delete_topic("gone")
     outcomes = logs.append(
         [
-            Produced(state(store), 0, sent(b"a")),
-            Produced(state(store), 2, sent(b"b")),
-            Produced(state(store), 0, damaged),
-            Produced(gone, 0, sent(b"c")),
-            Produced(state(store), 1, sent(b"d", attributes=CONTROL)),
-            Produced(state(store), 1, sent(b"e", attributes=TRANSACTIONAL)),
-            Produced(state(store), 1, sent(bytes(MOST))),
-            Produced(state(store), 1, undecodable()),
-            Produced(state(store), 1, sent(b"f")),
+            ProducedBatch(state(store), 0, sent(b"a")),
+            ProducedBatch(state(store), 2, sent(b"b")),
+            ProducedBatch(state(store), 0, damaged),
+            ProducedBatch(gone, 0, sent(b"c")),
+            ProducedBatch(state(store), 1, sent(b"d", attributes=CONTROL)),
+            ProducedBatch(state(store), 1, sent(b"e", attributes=TRANSACTIONAL)),
+            ProducedBatch(state(store), 1, sent(bytes(MOST))),
+            ProducedBatch(state(store), 1, undecodable()),
+            ProducedBatch(state(store), 1, sent(b"f")),
         ]
     )
     assert [one if isinstance(one, Appended) else (type(one), code_of(one)) for one in outcomes] == [
@@ -227,8 +227,8 @@ def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Stor
         topic = store.topic(f"t{len(store.topics())}", cleanup_policy="compact,delete", retention_ms=7 * day)
         payload = compression.compress(codec, records) if codec else records
         raw = whole(seal(payload, 3, now - 300, claimed, attributes | codec, magic=MAGIC_V2), 0, -1)
-        assert logs.append([Produced(state(store, topic.name), 0, raw)]) == [Appended(0)]
-        (found,) = logs.fetch([Wanted(state(store, topic.name), 0, 0, MOST)], MOST)
+        assert logs.append([ProducedBatch(state(store, topic.name), 0, raw)]) == [Appended(0)]
+        (found,) = logs.fetch([FetchRange(state(store, topic.name), 0, 0, MOST)], MOST)
         assert isinstance(found, FetchedPartition)
         assert (verify(found.batches[0]).max_timestamp, verify(found.batches[0]).attributes) == (now, codec)
         assert logs.list_offset(state(store, topic.name), 0, now) == ListedOffset(1, now)
@@ -244,7 +244,7 @@ def test_records_without_a_timestamp_are_retained_from_their_append(
 ) -> None:
     topic, manual_clock = store.topic("untimed", retention_ms=10_000), ManualClock()
     with manual_clock.installed():
-        logs.append([Produced(state(store, "untimed"), 0, sent(b"a", base_timestamp=-1))])
+        logs.append([ProducedBatch(state(store, "untimed"), 0, sent(b"a", base_timestamp=-1))])
         manual_clock.jump(9)
         store.compact()
         assert [record.timestamp_ms for record in topic.read()] == [-1]
@@ -258,7 +258,7 @@ def test_records_without_a_timestamp_survive_a_mirror(
 ) -> None:
     store.topic("untimed", retention_ms=86_400_000)
     keys = [b"%d" % number for number in range(8)]
-    logs.append([Produced(state(store, "untimed"), 0, sent(*keys, keys=keys, base_timestamp=-1))])
+    logs.append([ProducedBatch(state(store, "untimed"), 0, sent(*keys, keys=keys, base_timestamp=-1))])
     store.compact()
     Mirror(store.path, tmp_path / "copy.klite", ["untimed"]).run(until="end")
     with kafkalite.connect(tmp_path / "copy.klite") as copy:
@@ -278,7 +278,7 @@ def test_a_fetch_ends_where_its_bytes_do(store: kafkalite.Store, logs: Partition
     assert len(fetch(logs, store, 0, 1).batches) == 1, "a client could not go on"
 
     def counts(most: int, *wanted: tuple[int, int]) -> list[int]:
-        found = logs.fetch([Wanted(topic, partition, 0, each) for partition, each in wanted], most)
+        found = logs.fetch([FetchRange(topic, partition, 0, each) for partition, each in wanted], most)
         return [len(one.batches) for one in found if isinstance(one, FetchedPartition)]
 
     assert counts(MOST, (0, 2 * size), (1, size)) == [2, 1]
@@ -293,7 +293,7 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
     topic = store.topic("z", partitions=2, compression_type="zstd")
     for partition in (0, 1, 0, 1, 0, 1):
         topic.append(bytes(10_000), partition=partition)
-    wanted = [Wanted(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
+    wanted = [FetchRange(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
     found = logs.fetch(wanted, 35_000)
     assert [len(one.batches) for one in found if isinstance(one, FetchedPartition)] == [2, 1]
     (first, second) = logs.fetch([one._replace(max_bytes=5_000) for one in wanted], MOST)
@@ -305,9 +305,9 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
 def test_offsets_outside_of_a_partition_are_refused(store: kafkalite.Store, logs: PartitionLogs) -> None:
     append(logs, store, sent(b"a"), sent(b"b"), sent(b"c"))
     store.topic("t").delete_records(before={0: 2})
-    outcomes = logs.fetch([Wanted(state(store), 0, offset, MOST) for offset in (1, 2, 3, 4)], MOST)
+    outcomes = logs.fetch([FetchRange(state(store), 0, offset, MOST) for offset in (1, 2, 3, 4)], MOST)
     assert [offsets(one) if isinstance(one, FetchedPartition) else one.code for one in outcomes] == [1, [(2, 2)], [], 1]
-    (unknown,) = logs.fetch([Wanted(state(store), 9, 0, MOST)], MOST)
+    (unknown,) = logs.fetch([FetchRange(state(store), 9, 0, MOST)], MOST)
     assert isinstance(unknown, errors.UnknownPartitionError)
 
 
@@ -327,7 +327,7 @@ def test_a_committed_fetch_ends_before_an_open_transaction(store: kafkalite.Stor
     first, second = (Wire(engine, kafka_v2.encode, producer) for producer in (7, 8))
 
     def fetched(offset: int = 0) -> tuple[list[tuple[int, int]], int, list[tuple[int, int]]]:
-        (found,) = logs.fetch([Wanted(topic, 0, offset, MOST)], MOST, reads_committed=True)
+        (found,) = logs.fetch([FetchRange(topic, 0, offset, MOST)], MOST, reads_committed=True)
         assert isinstance(found, FetchedPartition)
         return offsets(found), found.last_stable_offset, list(found.aborted)
 
@@ -354,7 +354,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     store = open_store(tmp_path / "s.klite")
     topic = store.topic("t", cleanup_policy="compact")
     logs, client = PartitionLogs(engine_of(store)), Wire(engine_of(store), kafka_v2.encode, 7)
-    wanted = [Wanted(state(store), 0, 0, MOST)]
+    wanted = [FetchRange(state(store), 0, 0, MOST)]
     topic.append(b"plain", key=b"a")
     client.send(b"committed")
     client.end(control.COMMIT)
@@ -384,7 +384,7 @@ def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> Non
         append(logs, store, sent(b"a"), sent(b"b"), sent(b"c"))
         flip(path, frames_of(path)[-2].position + 100)
         assert offsets(fetch(logs, store, 0)) == [(0, 0)]
-        (damaged,) = logs.fetch([Wanted(state(store), 0, 1, MOST)], MOST)
+        (damaged,) = logs.fetch([FetchRange(state(store), 0, 1, MOST)], MOST)
         assert isinstance(damaged, errors.CorruptRecordError)
         assert "fetch from 2 on" in str(damaged)
         assert offsets(fetch(logs, store, 2)) == [(2, 2)]
@@ -418,5 +418,5 @@ def test_a_committed_fetch_reads_the_open_transactions_once_for_all_partitions(
     store.topic("wide", partitions=50)
     scans = Mock(wraps=logs.transactions.open)
     monkeypatch.setattr(logs.transactions, "open", scans)
-    logs.fetch([Wanted(state(store, "wide"), number, 0, MOST) for number in range(50)], MOST, reads_committed=True)
+    logs.fetch([FetchRange(state(store, "wide"), number, 0, MOST) for number in range(50)], MOST, reads_committed=True)
     assert scans.call_count == 1

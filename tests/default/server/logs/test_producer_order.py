@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.protocol.apis.produce import PRODUCE
 from kafkalite.server.error_code import code_of
 from kafkalite.server.logs import producer_order
-from kafkalite.server.logs.partition_log import Appended, PartitionLogs, Produced
+from kafkalite.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
 from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.server import Server
 from kafkalite.system import clock
@@ -34,7 +34,7 @@ def stored(store: kafkalite.Store, name: str = "t") -> list[int]:
 
 
 def codes(store: kafkalite.Store, logs: PartitionLogs, *batches: bytes, name: str = "t") -> list[int | None]:
-    outcomes = logs.append([Produced(engine_of(store).topic(name), 0, one) for one in batches])
+    outcomes = logs.append([ProducedBatch(engine_of(store).topic(name), 0, one) for one in batches])
     return [0 if isinstance(one, Appended) else code_of(one) for one in outcomes]
 
 

@@ -104,7 +104,7 @@ def test_answers_about_names_that_no_resource_has_are_not_remembered() -> None:
     rules = Rules(0, [acl(resource_type="GROUP", name="g", pattern_type="PREFIXED")])
     for name, expected in (("g" * MAX_CACHED_NAME_LENGTH, 1), ("g" * (MAX_CACHED_NAME_LENGTH + 1), 1)):
         assert rules.allows(BOB, "READ", "GROUP", name)
-        assert rules.remembered == expected
+        assert rules.cached_decisions == expected
 
 
 def test_a_host_has_many_spellings() -> None:

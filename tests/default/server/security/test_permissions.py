@@ -33,7 +33,7 @@ from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH
 from kafkalite.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
 from kafkalite.protocol.apis.txn_offset_commit import TXN_OFFSET_COMMIT
 from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.security.permissions import REFUSALS
+from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
 
@@ -105,19 +105,21 @@ def granted(operation: Any, kind: ResourceType) -> Acl:
 
 
 @pytest.mark.parametrize(
-    "key", [key for key in sorted(ENDPOINTS) if ENDPOINTS[key].rights], ids=lambda key: str(APIS[key].request.__name__)
+    "key",
+    [key for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions],
+    ids=lambda key: str(APIS[key].request.__name__),
 )
 def test_a_request_is_refused_without_its_rights_and_only_then(
     store: kafkalite.Store, client: WireClient, key: int
 ) -> None:
-    api, refusals = APIS[key], set(REFUSALS.values())
+    api, refusals = APIS[key], set(AUTHORIZATION_ERRORS.values())
     version = LAST_FOR_CLIENTS.get(key, api.last)
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     found = codes(client.call(api, request, version))
     assert found & refusals or key in LEAVES_OUT
     assert found <= refusals | {0}
-    store.admin.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].rights.items()))
+    store.admin.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].permissions.items()))
     if api is COMMIT:  # for its expectation and its offset
         store.admin.add_acls(granted("READ", "TOPIC"))
     assert not codes(client.call(api, request, version)) & refusals
@@ -135,10 +137,10 @@ def test_a_request_about_several_resources_needs_all_its_rights(
 ) -> None:
     version = LAST_FOR_CLIENTS.get(api.key, api.last)
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
-    rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].rights.items()]
+    rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].permissions.items()]
     for missing in rights:
         store.admin.add_acls(*(one for one in rights if one != missing))
-        assert REFUSALS[missing.resource_type] in codes(client.call(api, request, version))
+        assert AUTHORIZATION_ERRORS[missing.resource_type] in codes(client.call(api, request, version))
         store.admin.delete_acls(*store.admin.acls())
 
 
@@ -151,7 +153,7 @@ def test_no_response_depends_on_resources_that_the_client_may_not_see(
 
     def responses() -> dict[str, Any]:
         found = {}
-        for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].rights):
+        for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions):
             for version in {api.first, min(LAST_FOR_CLIENTS.get(api.key, api.last), api.last)}:
                 request = request_of(api.request, version, NO_UUID)
                 found[f"{api.request.__name__} {version}"] = client.call(api, request, version)
@@ -197,5 +199,5 @@ def test_a_refusal_does_not_tell_the_name_of_a_topic(store: kafkalite.Store, cli
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     wanted = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
     (outcome,) = client.call(DELETE_TOPICS, wanted).responses
-    assert (outcome.error_code, outcome.name) == (REFUSALS["TOPIC"], None)
+    assert (outcome.error_code, outcome.name) == (AUTHORIZATION_ERRORS["TOPIC"], None)
     assert "secret" not in outcome.error_message

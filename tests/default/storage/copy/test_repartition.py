@@ -15,7 +15,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.formats.records import control, native
-from kafkalite.server.logs.partition_log import PartitionLogs, Produced
+from kafkalite.server.logs.partition_log import PartitionLogs, ProducedBatch
 from kafkalite.storage import opening
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.cleaner.cleaner import Cleaner
@@ -323,7 +323,7 @@ def test_an_open_transaction_is_refused(site: Site) -> None:
     logs = PartitionLogs(engine_of(site.store))
     claimed = logs.transactions.claim("writer", 900_000, None)
     batch = one_record_batch(b"k", b"v", (claimed.producer_id, claimed.epoch), 0, is_transactional=True)
-    logs.append([Produced(engine_of(site.store).topic("t"), 0, batch, "writer", may_begin=True)])
+    logs.append([ProducedBatch(engine_of(site.store).topic("t"), 0, batch, "writer", may_begin=True)])
     with pytest.raises(errors.TransactionStateError, match="transactional_id='writer'"):
         site.repartition(2)
 
