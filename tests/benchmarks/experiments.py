@@ -1,4 +1,4 @@
-"""What is measured: each experiment gives figures of every peer for its rows, once a round.
+"""What is measured: each experiment gives measurements of every peer for its rows, once a round.
 
 A single figure says little on a shared machine. So the peers take turns in a random order, and ratios are taken within
 a round. A disk that others use changes its pace within milliseconds: peers that wait for it take turns at every step.

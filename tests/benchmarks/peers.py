@@ -1,4 +1,4 @@
-"""kafkalite and its peers behind one face, so that the same loop measures them all.
+"""kafkalite and its peers behind one interface, so that the same loop measures them all.
 
 `running` is around everything that one turn does in its directory: only Redis has something to run there. Inside it,
 each process opens the log for itself with `opened`. `durable` means that an append returns when the record is on disk.

@@ -602,7 +602,7 @@ def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: Open
     assert uploader.error is None
 
 
-def test_a_leader_whose_url_was_taken_by_a_restored_store_says_so(site: Site, open_store: OpenStore) -> None:
+def test_a_leader_reports_that_a_restored_store_took_its_url(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
     old = open_store(site.store.backup(site.directory / "old").path)
     new = open_store(restore(site.url, site.directory / "new").path)
@@ -662,7 +662,7 @@ def test_bad_settings_are_refused(site: Site) -> None:
             site.uploader(**{name: value})
 
 
-def test_errors_lose_their_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_are_redacted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "hunter2")
     text = "key hunter2: GET https://me:pw@host/a?sig=abc failed: <Error><Code>Denied</Code><Token>xyz</Token>\nDebug"
     assert sanitized(text) == "key ***: GET https://host/a failed (Denied)"

@@ -174,7 +174,7 @@ def test_a_claim_does_not_serve_a_copy_from_another_url(
 
 
 @pytest.mark.parametrize("directory", ["generations", "log"])
-def test_junk_does_not_hide_whose_backup_it_is(site: Site, open_store: OpenStore, directory: str) -> None:
+def test_foreign_objects_do_not_hide_the_backups_owner(site: Site, open_store: OpenStore, directory: str) -> None:
     upload(chosen := copy_of(site, open_store, "chosen"))
     (site.bucket / name_of(directory, 99)).write_bytes(b"junk")
     for other in (site, Site(open_store(site.directory / "other"), site.directory)):
@@ -184,7 +184,7 @@ def test_junk_does_not_hide_whose_backup_it_is(site: Site, open_store: OpenStore
     chosen.assert_restores()
 
 
-def test_a_restore_needs_no_right_to_write(site: Site, open_store: OpenStore, manual_clock: ManualClock) -> None:
+def test_a_restore_needs_no_write_permission(site: Site, open_store: OpenStore, manual_clock: ManualClock) -> None:
     def refuse(step: str) -> None:
         if step.startswith("put"):
             raise AuthenticationError("read-only")
@@ -335,7 +335,7 @@ def test_foreign_objects_do_not_stop_an_uploader(site: Site, monkeypatch: pytest
     site.assert_restores()
 
 
-def test_junk_is_no_conflict(site: Site, manual_clock: ManualClock) -> None:
+def test_a_malformed_object_is_not_a_conflict(site: Site, manual_clock: ManualClock) -> None:
     uploader = site.uploader()
     uploader.sync()
     (site.bucket / name_of("generations", 99)).touch()

@@ -62,12 +62,12 @@ def test_operating_error_is_one_line_and_status_1(error: Exception, line: str) -
     assert result.stderr == f"kafkalite: {line}\n"
 
 
-def test_ctrl_c_is_status_130_without_a_word() -> None:
+def test_ctrl_c_is_status_130_without_output() -> None:
     result = run(raising(KeyboardInterrupt()))
     assert (result.exit_code, result.output) == (130, "")
 
 
-def test_defect_keeps_its_exception() -> None:
+def test_a_bug_keeps_its_traceback() -> None:
     result = run(raising(ZeroDivisionError()))
     assert isinstance(result.exception, ZeroDivisionError)
 
@@ -77,18 +77,18 @@ def test_usage_error_is_status_2() -> None:
     assert CliRunner().invoke(cli, ["topic", "add", "orders", "--partitions", "0"]).exit_code == 2
 
 
-def test_done_is_status_0() -> None:
+def test_success_is_status_0() -> None:
     assert run(lambda: None).exit_code == 0
 
 
-def test_examples_stand_on_lines_of_their_own() -> None:
+def test_each_example_has_its_own_line() -> None:
     lines = [line.strip() for line in run(lambda: None, "noun", "subcommand", "--help").output.splitlines()]
     start = lines.index("Examples:")
     assert lines[start + 1 : start + 3] == ["$ kafkalite noun subcommand", "$ kafkalite noun subcommand --loud"]
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help"])
-def test_help_lists_every_verb_with_its_sentence(flag: str) -> None:
+def test_help_lists_every_command_with_its_summary(flag: str) -> None:
     result = CliRunner().invoke(cli, [flag])
     assert result.exit_code == 0
     listed = [line.strip("│ ").split(maxsplit=1) for line in result.output.splitlines()]
@@ -112,14 +112,14 @@ ALL = dict(all_commands(cli))
 
 
 @for_each(ALL)
-def test_every_verb_has_help_with_examples(names: tuple[str, ...]) -> None:
+def test_every_command_has_help_with_examples(names: tuple[str, ...]) -> None:
     result = CliRunner().invoke(cli, [*names, "--help"])
     assert result.exit_code == 0
     assert f"kafkalite {names[0]}" in result.output.partition("Examples:")[2]
 
 
 @for_each(ALL)
-def test_every_option_says_what_it_is_for(names: tuple[str, ...]) -> None:
+def test_every_option_has_help(names: tuple[str, ...]) -> None:
     options = [each for each in ALL[names].params if isinstance(each, click.Option)]
     assert [option.name for option in options if not option.help] == []
 
@@ -148,17 +148,17 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
         (("consume", "--ofset", "1"), "--offset"),
     ],
 )
-def test_unknown_verb_or_option_is_status_2_with_a_did_you_mean(arguments: tuple[str, ...], hint: str) -> None:
+def test_unknown_command_or_option_is_status_2_with_a_did_you_mean(arguments: tuple[str, ...], hint: str) -> None:
     result = CliRunner().invoke(cli, arguments)
     assert result.exit_code == 2
     assert hint in " ".join(result.stderr.replace("│", " ").split())
 
 
-def test_reader_that_has_gone_is_status_141_without_a_word() -> None:
+def test_broken_pipe_is_status_141_without_output() -> None:
     result = run(raising(BrokenPipeError(32, "Broken pipe")))
     assert (result.exit_code, result.stderr) == (141, "")
 
 
-def test_failures_that_were_told_are_status_1_without_a_word() -> None:
+def test_reported_failures_are_status_1_without_more_output() -> None:
     result = run(fail)
     assert (result.exit_code, result.output) == (1, "")

@@ -25,7 +25,7 @@ def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orde
         assert (result.exit_code, result.output) == (0, expected)
 
 
-def test_store_before_topics_is_told_from_them(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_is_distinguished_from_topics(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(orders.parent)
     with kafkalite.connect("shop") as other:
         other.topic("orders").append(b"other")
@@ -66,7 +66,7 @@ def test_arguments_that_lack_something_are_refused_and_create_nothing(
     assert sorted(orders.parent.iterdir()) == before
 
 
-def test_verb_with_one_argument_counts_what_it_is_given(run: Run, orders: Path, tmp_path: Path) -> None:
+def test_argument_count_determines_whether_the_store_is_given(run: Run, orders: Path, tmp_path: Path) -> None:
     assert run("backup", orders, tmp_path / "a.klite").exit_code == 0
     assert run("backup", tmp_path / "b.klite", env={"KAFKALITE_STORE": str(orders)}).exit_code == 0
     assert run("backup", "-s", orders, tmp_path / "c.klite").exit_code == 0
@@ -83,7 +83,7 @@ def test_verb_with_one_argument_counts_what_it_is_given(run: Run, orders: Path, 
         (("--store", ""), "no store was specified"),
     ],
 )
-def test_store_that_cannot_be_meant_is_wrong_usage(run: Run, arguments: tuple[str, ...], complaint: str) -> None:
+def test_invalid_store_argument_is_a_usage_error(run: Run, arguments: tuple[str, ...], complaint: str) -> None:
     result = run("info", *arguments)
     assert result.exit_code == 2
     assert complaint in " ".join(result.stderr.split())
@@ -97,7 +97,7 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("subcommand", COMMANDS, ids=" ".join)
-def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
+def test_commands_do_not_create_a_missing_store(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
     result = run(*subcommand, "--store", tmp_path / "absent.klite")
     assert result.exit_code == 1
     assert result.stderr.startswith("kafkalite: there is no store at ")
@@ -106,7 +106,9 @@ def test_no_verb_creates_a_store_that_is_not_there(run: Run, tmp_path: Path, sub
 
 
 @pytest.mark.parametrize("subcommand", COMMANDS, ids=" ".join)
-def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
+def test_a_file_that_is_not_a_store_is_refused_and_untouched(
+    run: Run, tmp_path: Path, subcommand: tuple[str, ...]
+) -> None:
     path = tmp_path / "mine.txt"
     path.write_bytes(b"precious" * 2000)
     result = run(*subcommand, "--store", path)
@@ -115,7 +117,7 @@ def test_what_is_no_store_is_refused_and_untouched(run: Run, tmp_path: Path, sub
     assert path.read_bytes() == b"precious" * 2000
 
 
-def test_topic_that_is_not_there_is_named_with_those_that_are(orders: Path) -> None:
+def test_missing_topic_error_lists_existing_topics(orders: Path) -> None:
     with open_store(str(orders), write=True) as store:
         with pytest.raises(Exception, match=r"did you mean 'orders'?"):
             get_topic(store, "order")
@@ -133,13 +135,13 @@ def test_store_without_topics_says_how_to_make_one(path: Path) -> None:
         get_topic(store, "zebra")
 
 
-def test_reading_verbs_open_the_store_to_read(orders: Path) -> None:
+def test_reading_commands_open_the_store_read_only(orders: Path) -> None:
     with open_store(str(orders)) as store, pytest.raises(StorePermissionError):
         store.topic("orders").append(b"x")
 
 
 @pytest.mark.parametrize("pair", ["retention.ms", "=5", ""])
-def test_setting_without_value_is_wrong_usage(run: Run, orders: Path, pair: str) -> None:
+def test_setting_without_value_is_a_usage_error(run: Run, orders: Path, pair: str) -> None:
     assert run("topic", "alter", "-s", orders, "orders", "-c", pair).exit_code == 2
 
 

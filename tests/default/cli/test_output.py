@@ -1,4 +1,4 @@
-"""Tables, facts, JSON and numbers, in a pipe. What a terminal sees: test_terminal."""
+"""Tables, fields, JSON and numbers, in a pipe. What a terminal sees: test_terminal."""
 
 import json
 
@@ -19,7 +19,7 @@ def test_table_without_rows_has_its_heading(capsys: pytest.CaptureFixture[str]) 
     assert capsys.readouterr().out == "A  B\n"
 
 
-def test_facts_stand_below_each_other_and_keep_brackets(capsys: pytest.CaptureFixture[str]) -> None:
+def test_fields_are_aligned_and_keep_brackets(capsys: pytest.CaptureFixture[str]) -> None:
     output.print_fields({"a": "[bold]x[/]", "long": "one\ntwo", "none": None})
     assert capsys.readouterr().out == "a     [bold]x[/]\nlong  one\n      two\nnone  -\n"
 
@@ -47,7 +47,7 @@ def test_sizes(number: int, text: str) -> None:
     assert output.size(number) == text
 
 
-def test_spans_counts_and_plurals() -> None:
+def test_durations_counts_and_plurals() -> None:
     assert [output.format_duration(seconds) for seconds in (0.0123, 1, 59.94, 125)] == [
         "12 ms",
         "1.0 s",
@@ -57,7 +57,7 @@ def test_spans_counts_and_plurals() -> None:
     assert [output.plural(n, "record") for n in (0, 1, 2000)] == ["0 records", "1 record", "2,000 records"]
 
 
-def test_moments_are_utc_and_absurd_timestamps_numbers() -> None:
+def test_timestamps_are_utc_or_numbers_if_out_of_range() -> None:
     assert output.format_timestamp(1_357_016_400_123) == "2013-01-01T05:00:00.123Z"
     assert output.format_timestamp(2**60) == str(2**60)
 

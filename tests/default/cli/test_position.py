@@ -1,4 +1,4 @@
-"""Places as people write them."""
+"""Parsing of positions on the command line."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -66,7 +66,7 @@ FIVE = datetime(2013, 1, 1, 5, tzinfo=UTC)
         ("@-250ms", timedelta(milliseconds=250)),
     ],
 )
-def test_times_are_utc_and_spans_are_before_now(topic: Topic, text: str, moment: datetime | timedelta) -> None:
+def test_times_are_utc_and_durations_are_relative_to_now(topic: Topic, text: str, moment: datetime | timedelta) -> None:
     assert parse(text).resolve(topic, BOUNDS) == moment
 
 
@@ -74,12 +74,12 @@ def test_times_are_utc_and_spans_are_before_now(topic: Topic, text: str, moment:
     "text", ["", "soon", "--5", "+-5", "1.5", "٣", "99999999999999999999", "@", "@soon", "@-", "@-1y", "@-1h!", "@+1h",
              "@99999999999999999999"]
 )  # fmt: skip
-def test_what_is_no_place_is_told_with_examples(text: str) -> None:
+def test_invalid_position_is_reported_with_examples(text: str) -> None:
     with pytest.raises(ValueError, match="use "):
         parse(text)
 
 
-def test_span_units() -> None:
+def test_duration_units() -> None:
     assert [duration_ms(text) for text in ("1ms", "1s", "1m", "1.5h", "1d", "1w", "1m30s")] == [
         1, 1000, 60_000, 5_400_000, 86_400_000, 604_800_000, 90_000,
     ]  # fmt: skip

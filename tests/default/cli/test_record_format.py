@@ -42,7 +42,7 @@ def test_whole_number_is_as_the_serde_wrote_it() -> None:
     assert printer("%v{int}")(RECORD._replace(value=value), 0) == b"-290"
 
 
-def test_null_is_nothing_or_what_is_asked_for() -> None:
+def test_null_is_printed_as_empty_or_as_a_placeholder() -> None:
     tombstone = RECORD._replace(value=None, key=None)
     assert printer("<%k|%v|%V>")(tombstone, 0) == b"<||0>"
     assert printer("<%k|%v|%h>", b"NULL")(tombstone, 0) == b"<NULL|NULL|a=1,b=NULL>"
@@ -51,7 +51,7 @@ def test_null_is_nothing_or_what_is_asked_for() -> None:
 @pytest.mark.parametrize(
     "template", ["%", "%q", "%v{hexx}", "%o{base64}", "%d{strftime}", "%h{%t}", "\\", r"\q", r"\x4", "%h{%q}"]
 )
-def test_strange_format_is_refused(template: str) -> None:
+def test_invalid_format_is_refused(template: str) -> None:
     with pytest.raises(FormatError):
         printer(template)
 
@@ -68,7 +68,7 @@ def test_strange_format_is_refused(template: str) -> None:
         ("%k,%v", b",", Line(b"", b"")),
     ],
 )
-def test_line_is_split_at_what_stands_between_fields(template: str, line: bytes, expected: Line) -> None:
+def test_line_is_split_at_separators(template: str, line: bytes, expected: Line) -> None:
     assert LineFormat(template).read(line) == expected
 
 
@@ -143,6 +143,6 @@ def test_json_that_is_no_text_is_sent_as_it_is_written() -> None:
         (b"[" * 100_000, "not JSON"),
     ],
 )
-def test_strange_json_says_why(line: bytes, complaint: str) -> None:
+def test_invalid_json_is_explained(line: bytes, complaint: str) -> None:
     with pytest.raises(FormatError, match=complaint):
         read_json(line)

@@ -1,4 +1,4 @@
-"""OffsetMap: exact in its runs, and never behind what it is asked for."""
+"""OffsetMap: exact in its runs, and never past the requested offset."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ def test_runs_are_joined_where_both_partitions_continue() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 2), st.integers(0, 2)), max_size=200))
-def test_what_it_finds_is_a_true_pair_at_or_before_the_offset(steps: list[tuple[int, int, int]]) -> None:
+def test_find_returns_a_mapped_offset_at_or_before_the_requested_one(steps: list[tuple[int, int, int]]) -> None:
     offsets = OffsetMap([OffsetRun(0, 0, 0)])
     copies: dict[int, int] = {}
     source = target = 0

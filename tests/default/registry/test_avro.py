@@ -95,7 +95,7 @@ def test_the_avro_projects_checker_agrees(reader: Any, writer: Any, can_read: bo
     assert (found is SchemaCompatibilityType.compatible) is can_read
 
 
-def test_a_difference_deep_in_a_circle_is_found_from_every_side() -> None:
+def test_a_difference_in_a_recursive_schema_is_found_from_every_root() -> None:
     def pair(leaf: str) -> dict[str, Any]:
         inner = record(field("back", ["null", "R"]), name="S")
         return record(field("first", ["null", inner]), field("second", ["null", "S"]), field("leaf", leaf))
@@ -104,7 +104,7 @@ def test_a_difference_deep_in_a_circle_is_found_from_every_side() -> None:
     assert avro.difference(reader, writer) == "/items/leaf: a reader of int cannot read string"
 
 
-def test_a_union_of_records_is_refuted_although_the_circle_holds() -> None:
+def test_an_incompatible_union_is_found_in_a_recursive_schema() -> None:
     def either(leaf: str) -> Any:
         return record(field("child", ["null", record(field("up", ["null", "R"]), field("leaf", leaf), name="S")]))
 

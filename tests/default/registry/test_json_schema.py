@@ -129,7 +129,7 @@ def test_a_large_union_is_compared_in_few_steps(monkeypatch: pytest.MonkeyPatch)
     assert json_schema.difference(parse({"oneOf": wider}), parse({"oneOf": branches})) is None
 
 
-def test_a_validator_confirms_compatible_verdicts(seed: int, request: pytest.FixtureRequest) -> None:
+def test_a_validator_confirms_compatibility_results(seed: int, request: pytest.FixtureRequest) -> None:
     generator, confirmed = random.Random(seed), 0
     count = 20_000 if request.config.getoption("--full") else 150
     for _ in range(count):

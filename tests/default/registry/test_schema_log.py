@@ -9,7 +9,7 @@ def version(subject: str, schema_id: int) -> Change:
     return new_version(subject, 1, schema_id, {"schema": '"int"'}).change(is_deleted=False)
 
 
-def test_a_decision_is_taken_again_if_another_registry_was_first(store: kafkalite.Store) -> None:
+def test_a_request_is_retried_after_a_concurrent_append(store: kafkalite.Store) -> None:
     log, other = SchemaLog(store), SchemaLog(store)
     ids = []
 
@@ -24,14 +24,14 @@ def test_a_decision_is_taken_again_if_another_registry_was_first(store: kafkalit
     assert other.run(lambda subjects: (subjects.names(), ())) == ["a", "b"]
 
 
-def test_a_registry_begins_again_where_records_were_removed(store: kafkalite.Store) -> None:
+def test_a_registry_reloads_after_records_were_removed(store: kafkalite.Store) -> None:
     log, other = SchemaLog(store), SchemaLog(store)
     other.run(lambda _: (None, [version("a", 1), version("b", 2), version("c", 3)]))
     store.topic("_schemas").delete_records({0: 2})
     assert log.run(lambda subjects: (subjects.names(), ())) == ["c"]
 
 
-def test_a_registry_begins_again_when_its_topic_was_deleted(store: kafkalite.Store) -> None:
+def test_a_registry_reloads_after_its_topic_was_deleted(store: kafkalite.Store) -> None:
     log = SchemaLog(store)
     log.run(lambda _: (None, [version("a", 1)]))
     store.delete_topic("_schemas")

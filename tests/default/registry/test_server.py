@@ -1,4 +1,4 @@
-"""A registry as its users meet it: Confluent's client, HTTP without manners, several registries on one store."""
+"""A registry as its users meet it: Confluent's client, malformed HTTP, several registries on one store."""
 
 import base64
 import contextlib
@@ -180,7 +180,7 @@ def test_a_reference_to_the_latest_version_is_pinned(client: SchemaRegistryClien
         ("NONE", Schema('"int"'), None),
     ],
 )
-def test_each_level_compares_what_it_says(
+def test_compatibility_levels(
     client: SchemaRegistryClient, level: str, accepted: Schema | None, refused: Schema | None
 ) -> None:
     client.register_schema("s", avro("a"))
@@ -203,7 +203,7 @@ def test_a_schema_is_compatible_with_itself(client: SchemaRegistryClient) -> Non
     assert client.test_compatibility("s", schema)
 
 
-def test_levels_of_subjects_go_before_the_level_of_all(client: SchemaRegistryClient) -> None:
+def test_a_subjects_level_overrides_the_global_level(client: SchemaRegistryClient) -> None:
     assert client.get_compatibility() == "BACKWARD"
     client.set_compatibility(level="FULL")
     client.register_schema("s", avro())
@@ -234,7 +234,7 @@ def test_a_deleted_schema_is_found_by_its_id_until_it_is_deleted_for_good(regist
         assert client.get_versions("s") == [1]
 
 
-def test_schemas_use_types_of_others(client: SchemaRegistryClient, registry: Registry) -> None:
+def test_schema_references(client: SchemaRegistryClient, registry: Registry) -> None:
     user_id = client.register_schema("user", Schema(USER))
     text = '{"type": "record", "name": "Order", "fields": [{"name": "by", "type": "User"}]}'
     reference = {"name": "User", "subject": "user", "version": 1}
@@ -313,9 +313,7 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
         ("POST", "/subjects/s/versions", b'"' + b"x" * (1 << 20) + b'"', 413),
     ],
 )
-def test_what_cannot_be_answered_has_confluents_code(
-    registry: Registry, method: str, path: str, body: Any, code: int
-) -> None:
+def test_errors_have_confluents_codes(registry: Registry, method: str, path: str, body: Any, code: int) -> None:
     assert call(registry, "POST", "/subjects/known/versions", {"schema": '"int"'})[0] == 200
     status, answer = call(registry, method, path, body)
     assert (answer["error_code"], status) == (code, int(str(code)[:3]))
@@ -347,7 +345,9 @@ def test_web_pages_get_no_answer(registry: Registry) -> None:
         assert call(registry, "GET", "/subjects", Host=host)[0] == status, host
 
 
-def test_strangers_make_room_for_a_new_connection(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unauthenticated_connections_are_evicted_for_a_new_one(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(http_server, "MAX_CONNECTIONS", 2)
     with contextlib.closing(connect(registry)) as first:
         first.request("GET", "/")
@@ -365,7 +365,7 @@ def test_headers_have_a_limit(registry: Registry) -> None:
         assert peer.recv(12) == b"HTTP/1.1 431"
 
 
-def test_the_first_user_closes_a_running_registry(store: kafkalite.Store, registry: Registry) -> None:
+def test_the_first_user_makes_a_running_registry_require_logins(store: kafkalite.Store, registry: Registry) -> None:
     def status(password: str) -> int:
         token = base64.b64encode(f"alice:{password}".encode()).decode()
         return call(registry, "GET", "/subjects", Authorization=f"Basic {token}")[0]

@@ -58,7 +58,7 @@ def test_a_topic_of_confluents_registry_is_continued(store: kafkalite.Store) -> 
     ]
 
 
-def test_records_of_others_have_no_effect(caplog: pytest.LogCaptureFixture) -> None:
+def test_foreign_records_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     subjects = RegistryState()
     keys = [None, b"", b"\xff", b"[" * 100_000, b"5", b"{}", b'{"keytype":"SCHEMA"}']
     wrong: list[object] = [None, [], 5]

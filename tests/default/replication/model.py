@@ -1,4 +1,4 @@
-"""The rules of a cluster alone, in random order and without time.
+"""A model of the replication rules, run in random order and without time.
 
 Requests to etcd arrive late, twice or never, and their answers are lost. Hosts restart, lose their disks or are set
 back to an older copy. etcd loses its data, and `recover` lets the hosts go on. After each step two things must hold:

@@ -57,7 +57,7 @@ def test_peers_that_lack_a_host_of_the_cluster_are_refused(tmp_path: Path) -> No
             host._check(store, record, is_first=True)
 
 
-def test_a_second_host_of_the_same_name_is_told_what_to_do(tmp_path: Path) -> None:
+def test_a_duplicate_host_name_is_reported_with_a_hint(tmp_path: Path) -> None:
     port = free_ports()
     for address, hint in ((f"127.0.0.1:{port}", "stop it first"), (f"192.0.2.1:{port}", "the name of this machine")):
         host = Host(tmp_path / "store", "a", f"a={address},b=h2,c=h3")
@@ -78,7 +78,7 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
 
 
 @pytest.mark.parametrize("body", [b"{}", b"[]", b"[" * 4000])
-def test_a_host_that_waits_for_a_copy_survives_a_greeting_without_sense(tmp_path: Path, body: bytes) -> None:
+def test_a_host_that_waits_for_a_copy_survives_a_malformed_hello(tmp_path: Path, body: bytes) -> None:
     port = free_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
@@ -127,7 +127,7 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
             waiting.result(60)
 
 
-def test_a_host_does_not_wait_for_ever_for_a_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_does_not_wait_forever_for_a_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader may have died while it sent one; then this host's own store may have to lead."""
     monkeypatch.setattr(host_module, "COPY_SECONDS", 0.0)
     port = free_ports()

@@ -118,7 +118,7 @@ def test_a_host_that_ends_does_not_take_over_any_more(node: ReplicationNode, etc
     assert node.leader is None
 
 
-def test_a_copy_may_lead_although_the_cleaner_removed_what_was_noted_as_published(
+def test_a_replica_may_lead_although_the_cleaner_freed_the_recorded_position(
     node: ReplicationNode, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The note is old if etcd was away. All copies have removed it, so nobody could lead any more."""
@@ -191,12 +191,12 @@ def test_a_cluster_begins_with_a_higher_epoch_than_its_store_had(node: Replicati
     assert node.leader.record.epoch == 6
 
 
-def test_a_host_goes_on_after_it_had_no_free_descriptor(peer: ReplicationConnection) -> None:
+def test_a_host_continues_after_it_had_no_free_descriptor(peer: ReplicationConnection) -> None:
     peer.send(Message(STATUS))
     assert peer.receive().json["role"] == "follower"
 
 
-def test_a_host_goes_on_after_it_could_start_no_thread(
+def test_a_host_continues_after_it_could_start_no_thread(
     node: ReplicationNode, listening: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A limit of the system, which anybody may reach who can connect."""
@@ -209,14 +209,14 @@ def test_a_host_goes_on_after_it_could_start_no_thread(
         assert peer.receive().json["role"] == "follower"
 
 
-def test_a_greeting_of_gigabytes_is_not_waited_for(peer: ReplicationConnection) -> None:
+def test_an_oversized_first_message_is_refused(peer: ReplicationConnection) -> None:
     """Memory for it would be taken at once."""
     peer.socket.sendall(HEAD.pack(MAGIC, HELLO, 1, 0, 0, MAX_BYTES))
     with pytest.raises(ConnectionError):
         peer.receive()
 
 
-def test_the_leader_of_another_store_is_told_no_epoch(node: ReplicationNode, peer: ReplicationConnection) -> None:
+def test_the_leader_of_another_store_is_sent_no_epoch(node: ReplicationNode, peer: ReplicationConnection) -> None:
     """It would end its own."""
     node._raise_epoch(5)
     peer.send(Message(HELLO, 1, body=json_body(versions=own_versions(), leader="b:1", store="another")))
@@ -241,7 +241,7 @@ def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(
 
 
 @pytest.mark.parametrize(("refusals", "is_dead"), [(1, False), (3, True)])
-def test_one_refused_connection_does_not_prove_a_death(
+def test_one_refused_connection_does_not_trigger_a_failover(
     node: ReplicationNode, monkeypatch: pytest.MonkeyPatch, refusals: int, *, is_dead: bool
 ) -> None:
     answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.PROBE_ATTEMPTS
@@ -250,7 +250,7 @@ def test_one_refused_connection_does_not_prove_a_death(
     assert node._dead_leader_epoch == (4 if is_dead else 0)
 
 
-def test_a_long_step_of_a_follower_is_not_the_silence_of_its_leader(
+def test_a_slow_follower_step_does_not_count_toward_the_leader_timeout(
     node: ReplicationNode, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node._session = leader = Mock()
@@ -328,7 +328,7 @@ def test_only_followers_may_forward_requests(node: ReplicationNode, peer: Replic
         peer.receive()
 
 
-def test_a_leader_tells_an_old_copy_from_one_that_is_ahead(
+def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
     node: ReplicationNode, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", 3600.0)  # the other hosts are not there

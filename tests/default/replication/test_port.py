@@ -14,7 +14,7 @@ def echo(connection: ReplicationConnection, greeting: Message) -> None:
         greeting = connection.receive()
 
 
-def test_strangers_replace_each_other_and_no_host() -> None:
+def test_unauthenticated_connections_evict_each_other_and_no_host() -> None:
     listening = socket.create_server(("127.0.0.1", 0))
     address = listening.getsockname()
     with contextlib.ExitStack() as stack:

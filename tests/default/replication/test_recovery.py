@@ -1,4 +1,4 @@
-"""A cluster goes on after etcd lost its data, and loses nothing."""
+"""A cluster recovers after etcd lost its data, and loses nothing."""
 
 from unittest.mock import Mock
 

@@ -30,7 +30,7 @@ def test_a_client_learns_what_is_served(client: WireClient) -> None:
     assert all((one.min_version, one.max_version) == APIS[one.api_key][3:5] for one in found.api_keys)
 
 
-def test_a_client_that_is_too_new_is_told_in_version_0(client: WireClient) -> None:
+def test_an_unknown_api_versions_version_gets_an_error_in_version_0(client: WireClient) -> None:
     client.socket.sendall(bytes.fromhex("00000010 0012 0063 00000007 0001 61 00 deadbeef".replace(" ", "")))
     raw = client.receive_frame()
     assert raw[:6] == bytes.fromhex("00000007 0023".replace(" ", ""))
@@ -121,7 +121,7 @@ def test_a_hostile_client_ends_its_connection_only(
     assert produce(client, "orders", sent(b"one")).error_code == 0
 
 
-def test_half_a_request_is_not_waited_for_for_ever(
+def test_an_incomplete_request_times_out(
     client: WireClient, server: Server, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.topic("orders")

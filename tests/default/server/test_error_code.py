@@ -7,7 +7,7 @@ RETRIED = {7, 19, 56}
 """REQUEST_TIMED_OUT, NOT_ENOUGH_REPLICAS and KAFKA_STORAGE_ERROR, after which clients send a request again."""
 
 
-def test_clients_send_again_what_a_second_try_may_append() -> None:
+def test_retriable_errors_have_retriable_codes() -> None:
     kinds = [
         kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, errors.KafkaliteError)
     ]

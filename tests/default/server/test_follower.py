@@ -79,13 +79,13 @@ def test_settings_are_changed_through_a_follower(store: kafkalite.Store, followe
     assert engine_of(store).topic("t").settings["retention_ms"] == 1000
 
 
-def test_the_leader_checks_the_rights_of_the_client(store: kafkalite.Store, follower: WireClient) -> None:
+def test_the_leader_checks_the_permissions_of_the_client(store: kafkalite.Store, follower: WireClient) -> None:
     store.admin.add_acls(kafkalite.Acl("User:alice", "ALL", "TOPIC", "new"))
     assert follower.call(METADATA, NEW_TOPIC).topics[0].error_code == TOPIC_AUTHORIZATION_FAILED
     assert not store.topics()
 
 
-def test_without_a_leader_the_client_is_told_to_retry(replica: kafkalite.Store) -> None:
+def test_without_a_leader_the_client_gets_a_retriable_error(replica: kafkalite.Store) -> None:
     with served(replica, Replication(False, lambda: BROKERS)) as server, WireClient(server.host, server.port) as client:
         assert client.call(METADATA, NEW_TOPIC).topics[0].error_code == LEADER_NOT_AVAILABLE
         with pytest.raises(ConnectionError):  # only then does Java's AdminClient ask another broker

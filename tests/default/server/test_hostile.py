@@ -1,4 +1,4 @@
-"""Any request is answered or ends its connection: none meets a defect, and none harms the store."""
+"""Any request is answered or ends its connection: none triggers a bug, and none harms the store."""
 
 import logging
 import random
@@ -56,7 +56,7 @@ def test_a_request_with_any_values_is_answered(server: Server, client: WireClien
     "request_",
     [partial(ConsumerGroupHeartbeatRequest, rebalance_timeout_ms=1, topic_partitions=()), ShareGroupHeartbeatRequest],
 )
-def test_a_member_cannot_burden_its_group_with_names(client: WireClient, request_: Callable[..., Struct]) -> None:
+def test_a_subscription_has_a_size_limit(client: WireClient, request_: Callable[..., Struct]) -> None:
     api = CONSUMER_GROUP_HEARTBEAT if isinstance(request_, partial) else SHARE_GROUP_HEARTBEAT
 
     def code(count: int) -> int:

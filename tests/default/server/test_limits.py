@@ -226,7 +226,7 @@ def test_new_partitions_are_limited(client: WireClient, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     "api", [JOIN_GROUP, CONSUMER_GROUP_HEARTBEAT, SHARE_GROUP_HEARTBEAT], ids=["classic", "consumer", "share"]
 )
-def test_one_client_cannot_take_all_places_for_members(
+def test_one_client_cannot_exhaust_the_member_limit(
     store: kafkalite.Store, api: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def join(client: WireClient) -> int:
@@ -253,7 +253,7 @@ def test_one_client_cannot_take_all_places_for_members(
         until(lambda: join(other) == 0, "the members of the greedy client are removed")
 
 
-def test_neither_strangers_nor_a_user_keep_others_out(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_client_can_exhaust_the_connection_limit(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "LOGIN_SLOTS", 1)
     store.admin.add_user("alice", "a")
     store.admin.add_user("bob", "b")

@@ -1,4 +1,4 @@
-"""The server's life: where it listens, who may serve a store, and its end."""
+"""The server's lifecycle: its address, the SERVER lock, and shutdown."""
 
 import contextlib
 import errno
@@ -41,7 +41,7 @@ def test_a_path_is_opened_and_closed_again(tmp_path: Path) -> None:
         assert store.check().ok
 
 
-def test_small_responses_leave_at_once(tmp_path: Path) -> None:
+def test_small_responses_are_not_delayed(tmp_path: Path) -> None:
     """Without this, the second response waits 40 ms for the client's system to acknowledge the first one."""
     with kafkalite.serve(tmp_path / "shop.klite", port=0) as server, WireClient(server.host, server.port) as client:
         client.call(METADATA, MetadataRequest(topics=None))
@@ -57,7 +57,7 @@ def test_closing_the_store_closes_its_server(tmp_path: Path) -> None:
     assert not is_open(server)
 
 
-def test_it_listens_on_this_machine_unless_told_otherwise(tmp_path: Path) -> None:
+def test_the_server_listens_on_loopback_by_default(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="insecure"):
         kafkalite.serve(tmp_path / "shop.klite", "0.0.0.0", 0)
     with kafkalite.serve(
@@ -81,7 +81,7 @@ def test_an_address_in_use_is_an_error(tmp_path: Path) -> None:
         pass
 
 
-def test_its_end_answers_what_was_asked_and_drops_what_waits(store: kafkalite.Store) -> None:
+def test_shutdown_answers_received_requests_and_cancels_waits(store: kafkalite.Store) -> None:
     topic = store.topic("orders")
     with kafkalite.serve(store, port=0) as server:
         waiting, writing = (WireClient(server.host, server.port) for _ in range(2))
@@ -99,7 +99,7 @@ def test_its_end_answers_what_was_asked_and_drops_what_waits(store: kafkalite.St
     assert 1 <= answered <= topic.end_offsets()[0]
 
 
-def test_it_is_the_stores_server_until_its_groups_are_written(
+def test_the_server_lock_is_held_until_the_groups_are_written(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writing, may_end, was_server = threading.Event(), threading.Event(), []

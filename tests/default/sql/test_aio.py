@@ -36,7 +36,7 @@ async def test_a_result_is_rows_or_a_table(path: Path) -> None:
 
 
 @in_loop
-async def test_a_task_that_waits_can_be_cancelled(path: Path) -> None:
+async def test_a_task_that_waits_can_be_canceled(path: Path) -> None:
     async with aio.connect(path) as store:
         orders = await store.topic("orders", value=kafkalite.JSON)
         await orders.append({"n": 1})

@@ -261,7 +261,7 @@ def test_what_is_not_supported_is_named(store: kafkalite.Store, text: str, part:
     assert part in str(found.value)
 
 
-def test_what_is_wrong_is_said_at_once(store: kafkalite.Store) -> None:
+def test_an_invalid_query_fails_immediately(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 1})
     for text, error in [
         ("SELECT n FRM orders", QueryError),

@@ -62,7 +62,7 @@ def test_all_columns_copy_records_as_they_are(store: kafkalite.Store) -> None:
     assert second.key == b"c"
 
 
-def test_lag_is_0_behind_a_transaction_of_a_kafka_client(store: kafkalite.Store) -> None:
+def test_lag_is_0_after_a_transaction_of_a_kafka_client(store: kafkalite.Store) -> None:
     """Such a transaction ends with a marker, which is no record and has an offset."""
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"amount": 60})
@@ -147,7 +147,7 @@ def test_a_query_survives_the_loss_of_its_group_but_not_of_its_state(store: kafk
 
 
 @pytest.mark.real_time  # `now()` is the system's clock
-def test_now_is_when_a_statement_began_first(store: kafkalite.Store) -> None:
+def test_now_is_the_time_of_the_first_run(store: kafkalite.Store) -> None:
     """Or records that arrive while no process runs it would be left out."""
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"n": 0}, timestamp_ms=0)
@@ -216,7 +216,7 @@ def test_a_second_run_takes_over(store: kafkalite.Store) -> None:
     assert len(list(store.topic("large").read())) == 2
 
 
-def test_what_is_refused(store: kafkalite.Store) -> None:
+def test_invalid_statements_are_refused(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
     with pytest.raises(ConfigError, match="own results"):
         store.sql("INSERT INTO orders SELECT * FROM orders EMIT CHANGES")

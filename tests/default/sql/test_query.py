@@ -131,7 +131,9 @@ def test_a_query_sees_what_was_there_at_the_call(store: kafkalite.Store) -> None
         ("SELECT getenv('HOME')", QueryError, "getenv"),
     ],
 )
-def test_what_is_refused(store: kafkalite.Store, text: str, error: type[Exception], message: str) -> None:
+def test_invalid_statements_are_refused(
+    store: kafkalite.Store, text: str, error: type[Exception], message: str
+) -> None:
     with pytest.raises(error, match=message):
         list(store.sql(text))
 

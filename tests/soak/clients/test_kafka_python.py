@@ -23,7 +23,7 @@ LEFT_OUT = {
 """Modules of the suite that its source package lacks. They start brokers, and here one runs already."""
 
 
-def test_its_own_suite(tmp_path: Path) -> None:
+def test_kafka_pythons_integration_suite(tmp_path: Path) -> None:
     package = f"kafka-python=={version('kafka-python')}"
     download = ["pip", "download", "-q", "--no-deps", "--no-binary", "kafka-python", "-d", str(tmp_path), package]
     subprocess.run([sys.executable, "-m", *download], check=True, timeout=300)

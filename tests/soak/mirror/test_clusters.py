@@ -70,7 +70,7 @@ def test_extreme_settings_are_copied(
     deleted.result()
 
 
-def test_there_and_back_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
+def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
     """A file into Apache Kafka, and from there into a new file, while a program writes, and both mirrors are killed."""
     draw = random.Random(seed)
     source, cluster, back = tmp_path / "shop.klite", f"kafka://{broker}", tmp_path / "back"

@@ -1,4 +1,4 @@
-"""Exactly-once processing and linearizable lookups, while stalls outlast the callers' timeouts (F14).
+"""Exactly-once processing and linearizable lookups, while stalls outlast the callers' timeouts.
 
 A server runs in a process of its own. Its disk, the process or its connections stall again and again, and then complete
 what they were doing. Meanwhile, against a model:

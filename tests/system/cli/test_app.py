@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 
-def test_verb_is_imported_when_it_is_used() -> None:
+def test_command_is_imported_when_it_is_used() -> None:
     program = (
         "import sys; from kafkalite.cli import cli; cli(['completion', 'bash'], standalone_mode=False);"
         "print(sorted(name for name in sys.modules if name.startswith('kafkalite.cli.')), file=sys.stderr)"

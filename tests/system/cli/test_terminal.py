@@ -79,7 +79,7 @@ def many(path: Path) -> Path:
 
 
 @pytest.mark.parametrize("subcommand", ["consume -s $S t", "consume -s $S t --json", "log dump $S --records"])
-def test_reader_that_goes_away_ends_it_quietly_with_141(many: Path, subcommand: str) -> None:
+def test_a_closed_pipe_exits_quietly_with_141(many: Path, subcommand: str) -> None:
     done = shell(f"kafkalite {subcommand} | head -1; exit ${{PIPESTATUS[0]}}", many)
     assert (done.returncode, done.stderr) == (141, b"")
     assert done.stdout.count(b"\n") == 1
@@ -111,7 +111,7 @@ def test_follower_gets_what_another_process_produces(orders: Path) -> None:
     assert (done.returncode, done.stdout.split(), done.stderr) == (0, [b"a", b"b", b"c", b"d", b"e", b"later"], b"")
 
 
-def test_terminal_gets_a_table_in_colour_within_its_width(many: Path) -> None:
+def test_terminal_gets_a_table_in_color_within_its_width(many: Path) -> None:
     with kafkalite.connect(many) as store:
         store.topic("a-topic-with-a-name-" + "x" * 100)
     for columns in (80, 120):
@@ -123,14 +123,14 @@ def test_terminal_gets_a_table_in_colour_within_its_width(many: Path) -> None:
         assert "20,000" in plain
 
 
-def test_no_color_is_honoured(many: Path) -> None:
+def test_no_color_is_honored(many: Path) -> None:
     _, shown = in_terminal("info", many, NO_COLOR="1")
     assert b"\x1b[3" not in shown
     _, shown = in_terminal("info", Path("/nowhere/absent.klite"), NO_COLOR="1")
     assert b"\x1b[3" not in shown
 
 
-def test_long_verb_draws_its_bar_and_ctrl_c_wipes_it(tmp_path: Path) -> None:
+def test_a_long_command_draws_a_progress_bar_and_ctrl_c_erases_it(tmp_path: Path) -> None:
     status, shown = in_terminal(
         "bench", "produce", "--num-records", 100_000_000, "--durability", "none",
         type_in=b"\x03", when=lambda seen: b"/100000000" in seen, TMPDIR=str(tmp_path),
@@ -142,7 +142,7 @@ def test_long_verb_draws_its_bar_and_ctrl_c_wipes_it(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_ctrl_c_ends_a_follower_without_a_word(orders: Path) -> None:
+def test_ctrl_c_stops_follow_without_output(orders: Path) -> None:
     status, shown = in_terminal(
         "consume", "-s", orders, "orders", "-F", "-n", "99", type_in=b"\x03", when=lambda seen: b"e\r\n" in seen
     )
@@ -150,7 +150,7 @@ def test_ctrl_c_ends_a_follower_without_a_word(orders: Path) -> None:
     assert shown.replace(b"^C", b"").split() == [b"a", b"b", b"c", b"d", b"e"]
 
 
-def test_who_types_records_is_told_how_to_end(orders: Path) -> None:
+def test_interactive_produce_shows_how_to_finish(orders: Path) -> None:
     status, shown = in_terminal(
         "produce", orders, "orders", type_in=b"typed\n\x04", when=lambda said: b"Ctrl-D" in said
     )
@@ -226,7 +226,7 @@ def test_store_that_may_only_be_read_is_shown_and_not_written(orders: Path, open
 
 
 @pytest.mark.parametrize("ending", [b"\x04", b"exit\n"])
-def test_sql_asks_for_queries_and_goes_on_after_a_wrong_one(orders: Path, ending: bytes) -> None:
+def test_sql_asks_for_queries_and_continues_after_a_wrong_one(orders: Path, ending: bytes) -> None:
     pytest.importorskip("duckdb")
     status, shown = in_terminal(
         "sql",

@@ -1,4 +1,4 @@
-"""The clients with which a served store is tested: a table of the commands that make each of them do its works.
+"""The clients with which a served store is tested: a table of the commands that run their scenarios.
 
     produce   writes the lines of its standard input, compressed with {codec}
     consume   reads as a member of {group}, and prints each value as a line, until SIGTERM; {topic} may be several

@@ -11,7 +11,7 @@ from kafkalite.console.server import MAX_UNAUTHENTICATED
 from tests.system.console.kit import console
 
 
-def test_strangers_replace_only_each_other(tmp_path: Path) -> None:
+def test_unauthenticated_connections_evict_only_each_other(tmp_path: Path) -> None:
     kafkalite.connect(tmp_path / "s.klite").close()
     with console(tmp_path / "s.klite") as url, contextlib.ExitStack() as stack:
         address, token = ("127.0.0.1", urlsplit(url).port or 0), url.partition("token=")[2]

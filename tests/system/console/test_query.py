@@ -80,9 +80,7 @@ def test_create_and_drop_need_write(open_store: OpenStore, tmp_path: Path) -> No
     assert len(list(store.sql("SHOW QUERIES"))) == 1
 
 
-def test_a_query_that_does_not_end_is_ended(
-    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_long_query_times_out(open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(query, "TIMEOUT_SECONDS", 1.5)
     store = open_store(tmp_path / "shop.klite")
     store.topic("orders").append(b"tea")

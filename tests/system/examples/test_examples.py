@@ -87,7 +87,7 @@ def test_every_example_is_tested() -> None:
 
 
 @pytest.mark.parametrize("name", EXPECTED)
-def test_example_imports_only_the_public_face(name: str) -> None:
+def test_example_imports_only_the_public_api(name: str) -> None:
     imported = re.findall(r"^\s*(?:from|import) (kafkalite[\w.]*)", (EXAMPLES / f"{name}.py").read_text(), re.MULTILINE)
     assert set(imported) <= {"kafkalite", "kafkalite.aio", "kafkalite.errors"}
     assert imported

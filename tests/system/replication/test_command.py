@@ -21,7 +21,7 @@ def roles(port: int, secret: str) -> list[str]:
     return sorted(row["role"] for row in rows if row["in_sync"])
 
 
-def test_hosts_come_back_that_lost_a_disk_or_all_of_etcd(tmp_path: Path) -> None:
+def test_hosts_recover_from_a_lost_disk_and_from_lost_etcd_data(tmp_path: Path) -> None:
     ports = {name: free_ports() for name in "abc"}
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
     secret = str(tmp_path / "cluster.pem")

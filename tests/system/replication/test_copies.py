@@ -162,7 +162,7 @@ def recovered(hosts: Hosts, *, force: bool) -> str:
 
 
 @pytest.mark.parametrize("has_backup", [True, False])
-def test_the_first_host_founds_no_cluster_over_existing_replicas(
+def test_the_first_host_does_not_initialize_over_existing_replicas(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_backup: bool
 ) -> None:
     monkeypatch.setattr(host_module, "REPORT_SECONDS", 3600.0)

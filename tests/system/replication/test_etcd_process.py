@@ -204,7 +204,7 @@ def test_an_etcd_that_cannot_start_says_why(
 
 @needs_etcd
 @pytest.mark.needs("openssl")
-def test_a_host_that_waits_says_for_whom(
+def test_a_waiting_host_names_the_missing_peers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)

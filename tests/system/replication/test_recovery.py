@@ -18,7 +18,9 @@ from tests.system.replication.kit import Hosts, create_topic, needs_etcd
 
 @needs_etcd
 @pytest.mark.parametrize("has_old_state", [False, True])
-def test_the_host_leads_that_has_all_acknowledged_records(hosts: Hosts, tmp_path: Path, *, has_old_state: bool) -> None:
+def test_recovery_elects_the_host_with_all_acknowledged_records(
+    hosts: Hosts, tmp_path: Path, *, has_old_state: bool
+) -> None:
     hosts.start("abc")
     until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])
     members, client = parse_peers(hosts.peers), Etcd([hosts.etcd])

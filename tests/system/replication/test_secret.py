@@ -1,4 +1,4 @@
-"""Hosts that know each other by a secret, and what they refuse without one."""
+"""Hosts that authenticate each other with a secret, and what they refuse without one."""
 
 import contextlib
 import gc
@@ -73,7 +73,7 @@ def test_hosts_with_a_secret_answer_nobody_without_it(hosts: Hosts, tmp_path: Pa
 
 
 @pytest.mark.parametrize("stranger", ["without TLS", "with another key", "with another key, and our certificate"])
-def test_a_message_of_a_stranger_is_not_read(secret: Secret, tmp_path: Path, stranger: str) -> None:
+def test_an_unauthenticated_message_is_not_read(secret: Secret, tmp_path: Path, stranger: str) -> None:
     """The certificate is no secret: clients have it too."""
     other = None if stranger == "without TLS" else made(tmp_path / "other.pem")
     if other is not None and "certificate" in stranger:

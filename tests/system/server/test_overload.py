@@ -301,7 +301,7 @@ def test_one_more_item_is_refused(tmp_path: Path) -> None:
                 assert is_closed(client), name
 
 
-def test_strangers_and_members_leave_descriptors_for_the_store(tmp_path: Path) -> None:
+def test_connections_and_members_leave_descriptors_for_the_store(tmp_path: Path) -> None:
     with kafkalite.connect(f"{tmp_path}/shop/", segment_bytes=1 << 19, durability="none") as store:
         store.topic("other")
         store.admin.add_user("alice", "secret")

@@ -9,7 +9,7 @@ from kafkalite.cli import output
 from tests.default.cli.conftest import Run
 
 
-def test_the_first_acl_says_who_is_left_without_rights(run: Run, orders: Path) -> None:
+def test_the_first_acl_lists_users_without_permissions(run: Run, orders: Path) -> None:
     for name in ("alice", "bob"):
         run("user", "add", orders, name, input="x")
     result = run("acl", "add", orders, "alice", "--everything")
@@ -21,7 +21,7 @@ def test_the_first_acl_says_who_is_left_without_rights(run: Run, orders: Path) -
     assert run("acl", "add", orders, "bob", "-t", "orders").stderr == "1 ACL added\n"
 
 
-def test_a_user_who_is_not_there_is_noticed(run: Run, orders: Path) -> None:
+def test_an_unknown_user_causes_a_warning(run: Run, orders: Path) -> None:
     run("user", "add", orders, "alice", input="x")
     assert run("acl", "add", orders, "alic", "-t", "orders").stderr.splitlines() == [
         "1 ACL added",
@@ -51,7 +51,7 @@ def test_list_and_delete(run: Run, orders: Path) -> None:
     assert "kafkalite acl clear" in run("acl", "delete", orders, "*", "--deny").stderr
 
 
-def test_a_resource_is_named_and_never_guessed(run: Run, orders: Path) -> None:
+def test_a_resource_must_be_specified(run: Run, orders: Path) -> None:
     result = run("acl", "add", orders, "bob", "-o", "read")
     assert result.exit_code == 2
     assert "--everything" in result.stderr
@@ -62,7 +62,7 @@ def test_a_resource_is_named_and_never_guessed(run: Run, orders: Path) -> None:
     assert run("acl", "list", orders, "--json").stdout == ""
 
 
-def test_no_right_comes_from_deleting_one(run: Run, orders: Path) -> None:
+def test_deleting_an_acl_grants_no_permission(run: Run, orders: Path) -> None:
     run("acl", "add", orders, "*", "-t", "*")
     run("acl", "add", orders, "bob", "-t", "orders", "-o", "read", "-o", "write")
     run("acl", "add", orders, "bob", "-t", "orders", "-o", "write", "--deny")

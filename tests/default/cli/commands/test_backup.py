@@ -55,7 +55,7 @@ def test_an_existing_target_fails_with_one_line(shop: Path, tmp_path: Path) -> N
     assert (tmp_path / "there.klite").read_text() == "not yours"
 
 
-def test_no_store_is_no_backup(tmp_path: Path) -> None:
+def test_a_missing_store_creates_no_backup(tmp_path: Path) -> None:
     result = run(tmp_path / "nothing.klite", tmp_path / "copy.klite")
     assert result.exit_code == 1
     assert "there is no store" in result.stderr
@@ -71,7 +71,7 @@ def test_check_fails_when_the_store_was_damaged(shop: Path, tmp_path: Path) -> N
     assert "damage" in result.stderr
 
 
-def test_both_places_are_needed(shop: Path) -> None:
+def test_source_and_target_are_required(shop: Path) -> None:
     result = run(shop)
     assert result.exit_code == 2
     assert "TARGET" in result.stderr

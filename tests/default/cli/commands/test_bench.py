@@ -1,4 +1,4 @@
-"""`kafkalite bench`: what is measured is done, and printed as Kafka's tools print it. No figure is judged."""
+"""`kafkalite bench`: what is measured is done, and printed as Kafka's tools print it. Speed is not asserted."""
 
 import json
 import re
@@ -26,7 +26,9 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("subcommand", ["produce", "append", "consume"])
-def test_line_is_that_of_kafkas_tool_and_nothing_is_left(run: Run, temporary: Path, subcommand: str) -> None:
+def test_output_matches_kafkas_tool_and_the_temporary_store_is_removed(
+    run: Run, temporary: Path, subcommand: str
+) -> None:
     result = run(
         "bench", subcommand, "--num-records", 300, "--durability", "none", env={"KAFKALITE_STORE": "/nowhere/x"}
     )
@@ -40,7 +42,7 @@ def test_line_is_that_of_kafkas_tool_and_nothing_is_left(run: Run, temporary: Pa
 
 
 @pytest.mark.parametrize(("subcommand", "partitions", "batches"), [("produce", 3, None), ("append", 1, 43)])
-def test_what_was_measured_is_in_the_store_that_was_named(
+def test_a_named_store_keeps_the_records(
     run: Run, path: Path, subcommand: str, partitions: int, batches: int | None
 ) -> None:
     options: tuple[object, ...] = ("--batch", 7) if subcommand == "append" else ("-c", "linger.ms=1")
@@ -64,7 +66,7 @@ def test_consume_reads_what_is_there_and_writes_only_what_is_missing(run: Run, o
     assert found["records"] == 9
 
 
-def test_throughput_is_kept_to(run: Run) -> None:
+def test_throughput_is_limited(run: Run) -> None:
     result = run("bench", "append", "--num-records", 30, "--throughput", 200, "--durability", "none", "--json")
     assert json.loads(result.stdout)["records_per_second"] <= 200 * 1.01
 
@@ -84,11 +86,11 @@ def test_values_are_the_same_in_each_run_and_few() -> None:
 
 
 @pytest.mark.parametrize("options", [("--num-records", "0"), ("--record-size", "0"), ("--durability", "maybe")])
-def test_options_that_make_no_sense_are_wrong_usage(run: Run, options: tuple[str, ...]) -> None:
+def test_invalid_options_are_usage_errors(run: Run, options: tuple[str, ...]) -> None:
     assert run("bench", "produce", *options).exit_code == 2
 
 
-def test_unknown_producer_setting_is_told(run: Run) -> None:
+def test_unknown_producer_setting_is_reported(run: Run) -> None:
     result = run("bench", "produce", "-c", "linger.mss=1")
     assert result.exit_code == 1
     assert "did you mean 'linger_ms'?" in result.stderr

@@ -7,7 +7,7 @@ from tests.default.cli.conftest import Run
 from tests.default.storage.kit import LOG, copy, flip, frames_of
 
 
-def test_a_sound_store_ends_with_status_0(run: Run, orders: Path) -> None:
+def test_a_healthy_store_exits_with_status_0(run: Run, orders: Path) -> None:
     result = run("check", orders)
     assert (result.exit_code, result.stderr) == (0, "")
     shown = dict(line.split(None, 1) for line in result.stdout.splitlines())
@@ -22,7 +22,7 @@ def test_the_store_may_come_from_the_option_or_the_environment(run: Run, orders:
     assert "no store was specified" in result.stderr
 
 
-def test_json_has_all_that_was_looked_at(run: Run, orders: Path) -> None:
+def test_json_has_the_full_report(run: Run, orders: Path) -> None:
     result = run("check", orders, "--json")
     found = json.loads(result.stdout)
     assert found.pop("bytes") > 100
@@ -55,7 +55,7 @@ def test_a_store_that_cannot_be_opened_is_explained(run: Run, orders: Path, tmp_
     assert json.loads(run("check", damaged, "--json").stdout)["cannot_open"]
 
 
-def test_what_is_no_store_is_one_line(run: Run, tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_store_is_a_one_line_error(run: Run, tmp_path: Path) -> None:
     result = run("check", tmp_path / "absent.klite")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.startswith("kafkalite: there is no store at")

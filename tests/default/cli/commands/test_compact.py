@@ -13,7 +13,7 @@ def run(*arguments: object) -> Result:
     return CliRunner().invoke(cli, ["compact", *map(str, arguments)])
 
 
-def test_a_store_is_compacted_and_the_rest_is_told(tmp_path: Path) -> None:
+def test_compact_prints_its_report(tmp_path: Path) -> None:
     path = tmp_path / "shop.klite"
     with kafkalite.connect(path) as store:
         topic = store.topic("users", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0)

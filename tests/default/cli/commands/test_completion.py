@@ -4,7 +4,7 @@ from kafkalite.cli.options import complete_topic
 from tests.default.cli.conftest import Run
 
 
-def test_unknown_shell_is_wrong_usage(run: Run) -> None:
+def test_unknown_shell_is_a_usage_error(run: Run) -> None:
     assert run("completion", "tcsh").exit_code == 2
 
 

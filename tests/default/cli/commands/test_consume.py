@@ -38,7 +38,7 @@ from tests.default.local.read.waiting import on_wait
         (("-n", "99"), "abcde"),
     ],
 )
-def test_where_it_starts_and_ends(run: Run, orders: Path, options: tuple[str, ...], values: str) -> None:
+def test_start_and_end_positions(run: Run, orders: Path, options: tuple[str, ...], values: str) -> None:
     result = run("consume", "-s", orders, "orders", *options)
     assert (result.exit_code, result.stderr) == (0, "")
     assert sorted(result.stdout.split()) == list(values)
@@ -52,7 +52,7 @@ def test_several_topics_come_in_turn_each_once(run: Run, orders: Path) -> None:
     assert len(result.stdout.split()) == 6
 
 
-def test_bytes_go_out_as_they_are(run: Run, path: Path) -> None:
+def test_bytes_are_printed_unchanged(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([bytes(range(256)), b"", None])
     assert run("consume", "-s", path, "t", "-f", "%V{big2}%v").stdout_bytes == (
@@ -61,7 +61,7 @@ def test_bytes_go_out_as_they_are(run: Run, path: Path) -> None:
     assert run("consume", "-s", path, "t", "-o", "1", "-Z").stdout == "\nNULL\n"
 
 
-def test_json_is_an_object_a_line(run: Run, orders: Path) -> None:
+def test_json_has_one_object_per_line(run: Run, orders: Path) -> None:
     result = run("consume", "-s", orders, "orders", "--json", "-p", 0, "-n", 1)
     assert json.loads(result.stdout) == {
         "topic": "orders", "partition": 0, "offset": 0, "timestamp_ms": 1000, "key": "k", "value": "a",
@@ -80,7 +80,7 @@ def test_json_is_an_object_a_line(run: Run, orders: Path) -> None:
         ("-p", "-1"),
     ],
 )
-def test_options_that_make_no_sense_are_wrong_usage(run: Run, orders: Path, options: tuple[str, ...]) -> None:
+def test_invalid_options_are_usage_errors(run: Run, orders: Path, options: tuple[str, ...]) -> None:
     assert run("consume", "-s", orders, "orders", *options).exit_code == 2
 
 
@@ -92,7 +92,9 @@ def test_options_that_make_no_sense_are_wrong_usage(run: Run, orders: Path, opti
         (("orders", "-p", "0", "-o", "9"), "has offsets 0 to 3"),
     ],
 )
-def test_what_is_not_there_is_told(run: Run, orders: Path, arguments: tuple[str, ...], complaint: str) -> None:
+def test_missing_topic_or_partition_is_reported(
+    run: Run, orders: Path, arguments: tuple[str, ...], complaint: str
+) -> None:
     result = run("consume", "-s", orders, *arguments)
     assert (result.exit_code, result.stdout) == (1, "")
     assert complaint in result.stderr
@@ -100,7 +102,7 @@ def test_what_is_not_there_is_told(run: Run, orders: Path, arguments: tuple[str,
 
 
 @pytest.mark.parametrize("options", [("orders",), ("orders", "other"), ("orders", "-p", "0", "-o", "@-1h")])
-def test_follow_hands_on_what_comes_later(run: Run, orders: Path, options: tuple[str, ...]) -> None:
+def test_follow_prints_new_records(run: Run, orders: Path, options: tuple[str, ...]) -> None:
     """In one process, whose handles share the engine: the writer waits until the reader does."""
     with kafkalite.connect(orders) as store:
         store.topic("other")
@@ -128,7 +130,7 @@ def test_follow_follows_partitions_that_are_added(run: Run, orders: Path, start:
     assert min(int(line.split()[0]) for line in added) >= 2
 
 
-def test_damaged_record_ends_it_with_a_line_that_says_where(run: Run, tmp_path: Path) -> None:
+def test_a_damaged_record_is_reported_with_its_location(run: Run, tmp_path: Path) -> None:
     path = tmp_path / "damaged.klite"  # not proved sound at the end: it is not
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
@@ -142,7 +144,7 @@ def test_damaged_record_ends_it_with_a_line_that_says_where(run: Run, tmp_path: 
     assert "Traceback" not in result.stderr
 
 
-def test_time_before_now_is_before_now(run: Run, orders: Path) -> None:
+def test_relative_time_position(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.topic("orders").append(b"recent", timestamp_ms=clock.now_ms() - 60_000)
     assert run("consume", "-s", orders, "orders", "-o", "@-2m").stdout == "recent\n"

@@ -53,7 +53,7 @@ def test_store_without_groups_has_an_empty_list(run: Run, orders: Path) -> None:
     assert run("group", "list", orders, "--json").stdout == ""
 
 
-def test_describe_shows_members_and_who_has_what(run: Run, billed: Path) -> None:
+def test_describe_shows_members_and_assignments(run: Run, billed: Path) -> None:
     with (
         kafkalite.connect(billed) as store,
         store.consumer_group("billing", ["orders"], client_id="bill", group_instance_id="desk") as group,
@@ -87,7 +87,7 @@ def test_describe_shows_all_groups_if_none_is_named(run: Run, billed: Path) -> N
     assert run("group", "describe", billed).stdout == run("group", "describe", billed, "billing").stdout
 
 
-def test_unknown_group_is_told_and_the_others_are_shown(run: Run, billed: Path) -> None:
+def test_unknown_group_is_reported_and_the_others_are_shown(run: Run, billed: Path) -> None:
     done = run("group", "describe", "-s", billed, "nobody", "billing")
     assert done.exit_code == 1
     assert "there is no group 'nobody'" in done.stderr
@@ -106,7 +106,7 @@ def test_unknown_group_is_told_and_the_others_are_shown(run: Run, billed: Path) 
         ("@-1h", [3, 2]),
     ],
 )
-def test_seek_to_any_place(run: Run, billed: Path, place: str, expected: list[int]) -> None:
+def test_seek_to_each_kind_of_position(run: Run, billed: Path, place: str, expected: list[int]) -> None:
     done = run("group", "seek", "-s", billed, "billing", "-o", place)
     assert done.exit_code == 0, done.stderr
     assert offsets(run, billed) == expected
@@ -124,7 +124,7 @@ def test_dry_run_of_seek_changes_nothing(run: Run, billed: Path) -> None:
     assert offsets(run, billed) == [3, 0]
 
 
-def test_seek_makes_a_group_that_begins_there(run: Run, orders: Path) -> None:
+def test_seek_creates_a_missing_group(run: Run, orders: Path) -> None:
     assert run("group", "seek", "-s", orders, "new", "-t", "orders", "-o", "latest").exit_code == 0
     assert offsets(run, orders, "new") == [3, 2]
     done = run("group", "seek", "-s", orders, "other", "-o", "latest")
@@ -139,7 +139,7 @@ def test_seek_makes_a_group_that_begins_there(run: Run, orders: Path) -> None:
         (["-t", "orders", "-p", "0", "-o", "99"], "has offsets 0 to 3"),
     ],
 )
-def test_seek_to_nowhere_is_refused_and_changes_nothing(run: Run, billed: Path, given: list[str], why: str) -> None:
+def test_an_invalid_seek_changes_nothing(run: Run, billed: Path, given: list[str], why: str) -> None:
     done = run("group", "seek", "-s", billed, "billing", *given)
     assert (done.exit_code, why in done.stderr) == (1, True)
     assert offsets(run, billed) == [3, 0]

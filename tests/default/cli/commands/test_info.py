@@ -13,7 +13,7 @@ from kafkalite.system.disk import processes_with
 from tests.default.cli.conftest import Run
 
 
-def test_info_says_what_there_is_in_either_layout(run: Run, layout_path: Path) -> None:
+def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
     with kafkalite.connect(layout_path, durability="interval") as store:
         store.topic("a", partitions=3).append_many([b"x"] * 10)
         store.topic("b")
@@ -53,6 +53,6 @@ def test_info_of_a_store_without_topics(run: Run, path: Path) -> None:
     assert "0 topics, 0 partitions, 0 records" in result.stdout
 
 
-def test_files_that_are_gone_take_nothing(tmp_path: Path) -> None:
+def test_missing_files_use_no_disk_space(tmp_path: Path) -> None:
     assert disk_bytes(tmp_path / "absent") == 0
     assert processes_with(tmp_path / "absent") == []

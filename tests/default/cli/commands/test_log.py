@@ -1,4 +1,4 @@
-"""`kafkalite log`, and the walk along the journal that it rests on: sound stores, stores in use, and damaged ones."""
+"""`kafkalite log`, and the walk along the journal that it rests on: healthy stores, stores in use, and damaged ones."""
 
 import json
 from base64 import b64decode
@@ -48,7 +48,7 @@ def test_dump_of_a_topic_with_records(run: Run, orders: Path) -> None:
     assert {each["name"] for each in dumped(run, orders, "--topic", "__cluster_metadata")} == {"__cluster_metadata"}
 
 
-def test_dump_does_not_show_what_passwords_can_be_tried_on(run: Run, orders: Path) -> None:
+def test_dump_hides_credentials(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.admin.add_user("alice", "secret")
     (record,) = dumped(run, orders, "--topic", "__cluster_metadata", "--records")[-1]["records"]
@@ -89,7 +89,7 @@ def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:
         assert (result.exit_code, result.stderr) == (0, "")
 
 
-def test_verify_says_what_it_looked_at(run: Run, layout_path: Path) -> None:
+def test_verify_prints_a_summary(run: Run, layout_path: Path) -> None:
     with_segments(layout_path)
     found = json.loads(run("log", "verify", layout_path, "--json").stdout)
     assert (found["ok"], found["segments"], found["damages"]) == (True, 3, [])
@@ -155,7 +155,7 @@ def test_flipped_bit_is_located_and_all_other_frames_are_read(run: Run, damaged:
     assert len(dump.stdout.splitlines()) == len(whole)
 
 
-def test_damaged_segment_header_is_told(run: Run, damaged: Path) -> None:
+def test_damaged_segment_header_is_reported(run: Run, damaged: Path) -> None:
     file, start = journal_file(damaged, 2)
     flip(file, start + 20)
     result = run("log", "verify", damaged)
@@ -163,7 +163,7 @@ def test_damaged_segment_header_is_told(run: Run, damaged: Path) -> None:
     assert "its header is damaged, frames begin at byte 96" in result.stderr
 
 
-def test_missing_segment_is_told(run: Run, tmp_path: Path) -> None:
+def test_missing_segment_is_reported(run: Run, tmp_path: Path) -> None:
     with_segments(tmp_path / "gone")
     (tmp_path / "gone" / f"{2:020d}.segment").unlink()
     result = run("log", "verify", tmp_path / "gone")
@@ -171,7 +171,7 @@ def test_missing_segment_is_told(run: Run, tmp_path: Path) -> None:
     assert "segment 3 does not follow the end of this one" in result.stderr
 
 
-def test_cut_segment_and_lost_superblock_are_one_line_each(run: Run, damaged: Path) -> None:
+def test_truncated_segment_and_lost_superblock_are_one_line_errors(run: Run, damaged: Path) -> None:
     file, start = journal_file(damaged, 3)
     file.write_bytes(file.read_bytes()[: start + 5000])
     result = run("log", "verify", damaged)
@@ -195,7 +195,7 @@ def test_creation_that_was_not_finished_holds_nothing(run: Run, tmp_path: Path) 
     assert "creation was not finished" in result.stderr
 
 
-def test_verify_passes_over_segments_whose_records_were_removed(run: Run, layout_path: Path) -> None:
+def test_verify_skips_freed_segments(run: Run, layout_path: Path) -> None:
     with kafkalite.connect(layout_path, segment_bytes=512 * 1024) as store:
         topic, kept = store.topic("t"), store.topic("kept")
         for _ in range(3):

@@ -35,7 +35,7 @@ def test_files_are_sent_in_order_and_a_dash_is_standard_input(run: Run, path: Pa
     assert [value for _, value in sent(path, "t")] == [b"1", b"2", b"3", b"4"]
 
 
-def test_file_that_is_not_there_is_wrong_usage_and_sends_nothing(run: Run, orders: Path, tmp_path: Path) -> None:
+def test_a_missing_file_is_a_usage_error_and_sends_nothing(run: Run, orders: Path, tmp_path: Path) -> None:
     assert run("produce", "-s", orders, "orders", tmp_path / "absent").exit_code == 2
     assert len(sent(orders)) == 5
 
@@ -55,7 +55,7 @@ def test_file_that_is_not_there_is_wrong_usage_and_sends_nothing(run: Run, order
         (("-z", "zstd"), b"v" * 500, (None, b"v" * 500)),
     ],
 )
-def test_what_a_line_is(
+def test_line_formats(
     run: Run, path: Path, options: tuple[str, ...], line: bytes, record: tuple[bytes | None, bytes | None]
 ) -> None:
     assert run("produce", "-s", path, "orders", "--create", *options, input=line + b"\n").exit_code == 0
@@ -80,7 +80,7 @@ def test_line_may_name_partition_and_topic(run: Run, orders: Path) -> None:
         assert store.topic("other").end_offsets() == {0: 0, 1: 0, 2: 0, 3: 1}
 
 
-def test_lines_that_fail_are_told_the_rest_is_sent_and_the_verb_fails(run: Run, orders: Path) -> None:
+def test_failed_lines_are_reported_and_the_rest_is_sent(run: Run, orders: Path) -> None:
     lines = ["0:good", "bad", "7:no such partition", "x:y", "1:" + "z" * 2_000_000, "1:fine"]
     result = run("produce", "-s", orders, "orders", "-f", "%p:%v", input="\n".join(lines))
     assert result.exit_code == 1
@@ -91,7 +91,7 @@ def test_lines_that_fail_are_told_the_rest_is_sent_and_the_verb_fails(run: Run, 
     assert {value for _, value in sent(orders)} == {b"a", b"b", b"c", b"d", b"e", b"good", b"fine"}
 
 
-def test_only_the_first_failures_are_told_and_all_are_counted(run: Run, orders: Path) -> None:
+def test_only_the_first_failures_are_printed_and_all_are_counted(run: Run, orders: Path) -> None:
     result = run("produce", "-s", orders, "orders", "--json", input="x\n" * 500)
     assert result.exit_code == 1
     assert len(result.stderr.splitlines()) == 11
@@ -105,7 +105,7 @@ def test_header_name_that_is_no_text_is_a_failed_line(run: Run, orders: Path) ->
     assert "standard input, line 1: " in result.stderr
 
 
-def test_topic_that_is_not_there_fails_unless_it_may_be_created(run: Run, orders: Path) -> None:
+def test_a_missing_topic_fails_without_create(run: Run, orders: Path) -> None:
     result = run("produce", "-s", orders, "order", input="x\n")
     assert result.exit_code == 1
     assert "did you mean 'orders'?; pass --create to create it" in result.stderr
@@ -114,7 +114,7 @@ def test_topic_that_is_not_there_fails_unless_it_may_be_created(run: Run, orders
 @pytest.mark.parametrize(
     "options", [("-f", "%v", "--json"), ("-K", ",", "--json"), ("-f", "%o"), ("-K", ""), ("-H", "=x"), ("-p", "-1")]
 )
-def test_options_that_make_no_sense_are_wrong_usage(run: Run, orders: Path, options: tuple[str, ...]) -> None:
+def test_invalid_options_are_usage_errors(run: Run, orders: Path, options: tuple[str, ...]) -> None:
     assert run("produce", "-s", orders, "orders", *options, input="x\n").exit_code == 2
     assert len(sent(orders)) == 5
 
@@ -134,7 +134,7 @@ def test_consumed_json_produces_the_same_records(run: Run, orders: Path, tmp_pat
 
 
 @pytest.mark.parametrize("end", [b"\n", b";", b"--", b"\0"])
-def test_pieces_lie_between_ends_wherever_chunks_end(end: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_input_is_split_across_chunk_boundaries(end: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kafkalite.cli.commands.produce.CHUNK_BYTES", 3)
     assert list(pieces(io.BytesIO(end.join([b"one", b"", b"three", b""])), end)) == [b"one", b"", b"three"]
     assert list(pieces(io.BytesIO(b"x" + end + b"rest"), end)) == [b"x", b"rest"]

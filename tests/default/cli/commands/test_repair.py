@@ -15,7 +15,7 @@ def damaged(orders: Path) -> Path:
     return orders
 
 
-def test_a_sound_store_is_left_as_it_is(run: Run, orders: Path) -> None:
+def test_a_healthy_store_is_unchanged(run: Run, orders: Path) -> None:
     before = orders.read_bytes()
     result = run("repair", orders)
     assert (result.exit_code, result.stderr) == (0, "")
@@ -53,7 +53,7 @@ def test_a_repair_keeps_the_original_and_lists_what_is_lost(run: Run, orders: Pa
     assert "Lost in an earlier repair" in checked.stdout
 
 
-def test_names_of_logs_without_a_topic_are_told(run: Run, orders: Path) -> None:
+def test_logs_without_a_topic_become_recovered_topics(run: Run, orders: Path) -> None:
     flip(orders, frames_of(orders, 0)[0].position + 105)
     result = run("repair", orders)
     assert result.exit_code == 0
@@ -63,7 +63,7 @@ def test_names_of_logs_without_a_topic_are_told(run: Run, orders: Path) -> None:
 
 
 @pytest.mark.needs("processes")
-def test_a_store_in_use_is_one_line(run: Run, orders: Path) -> None:
+def test_a_store_in_use_is_a_one_line_error(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders):
         result = run("repair", orders)
     assert (result.exit_code, result.stdout) == (1, "")

@@ -47,7 +47,7 @@ def test_it_prints_rows_as_they_come(run: Run, shop: Path) -> None:
     assert run("sql", shop, text, "--csv").stdout == 'item,amount\ntea,1500\n"pot, red",\n'
 
 
-def test_what_is_wrong_is_one_line(run: Run, shop: Path) -> None:
+def test_an_error_is_one_line(run: Run, shop: Path) -> None:
     result = run("sql", shop, "SELECT * FROM ordrs")
     assert (result.exit_code, result.stdout) == (1, "")
     assert "ordrs does not exist" in result.stderr
@@ -68,7 +68,7 @@ def test_the_first_wrong_query_of_a_script_ends_it(run: Run, shop: Path) -> None
     assert "ordrs does not exist" in result.stderr
 
 
-def test_an_insert_once_ends_and_the_next_one_takes_what_came_since(run: Run, shop: Path) -> None:
+def test_insert_once_exits_and_the_next_run_resumes(run: Run, shop: Path) -> None:
     text = "INSERT INTO dear SELECT * FROM orders WHERE amount > 1000 EMIT CHANGES"
     for written in (1, 0):
         lines = run("sql", shop, text, "--once", "--json").stdout.splitlines()

@@ -23,7 +23,7 @@ def test_create_makes_store_and_topics(run: Run, layout_path: Path) -> None:
         assert store.topic("b").settings["max_message_bytes"] == 500
 
 
-def test_create_goes_on_after_a_topic_that_fails_and_fails_at_the_end(run: Run, orders: Path) -> None:
+def test_create_continues_after_a_failure_and_fails_at_the_end(run: Run, orders: Path) -> None:
     result = run("topic", "create", "-s", orders, "orders", "bad name", "new", "--json")
     assert result.exit_code == 1
     assert json.loads(result.stdout) == {"topic": "new", "result": "created"}
@@ -76,7 +76,7 @@ def test_describe_shows_all_topics_if_none_is_named(run: Run, orders: Path) -> N
     assert [json.loads(line)["topic"] for line in shown] == ["orders", "refunds"]
 
 
-def test_describe_goes_on_after_a_topic_that_is_not_there(run: Run, orders: Path) -> None:
+def test_describe_continues_after_a_missing_topic(run: Run, orders: Path) -> None:
     result = run("topic", "describe", "-s", orders, "gone", "orders", "--json")
     assert result.exit_code == 1
     assert result.stderr.startswith("kafkalite: there is no topic 'gone' in ")
@@ -105,21 +105,21 @@ def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> No
         assert (topic.partition_count, topic.settings["retention_ms"], len(list(topic.read()))) == (5, 5, 5)
 
 
-def test_alter_without_a_setting_is_wrong_usage_and_a_strange_one_fails(run: Run, orders: Path) -> None:
+def test_alter_refuses_missing_and_unknown_settings(run: Run, orders: Path) -> None:
     assert run("topic", "alter", "-s", orders, "orders").exit_code == 2
     result = run("topic", "alter", "-s", orders, "orders", "-c", "retntion.ms=5")
     assert result.exit_code == 1
     assert "did you mean 'retention_ms'?" in result.stderr
 
 
-def test_delete_does_not_ask_where_nobody_is(run: Run, orders: Path) -> None:
+def test_delete_does_not_prompt_without_a_terminal(run: Run, orders: Path) -> None:
     assert run("topic", "delete", "-s", orders, "orders").stdout == "orders: deleted\n"
     with kafkalite.connect(orders) as store:
         assert store.topics() == []
 
 
 @pytest.mark.parametrize(("answer", "left"), [("y\n", []), ("n\n", ["orders"]), ("\n", ["orders"])])
-def test_delete_asks_and_keeps_unless_told_yes(
+def test_delete_prompts_for_confirmation(
     run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch, answer: str, left: list[str]
 ) -> None:
     monkeypatch.setattr(module, "is_interactive", lambda: True)
@@ -130,7 +130,7 @@ def test_delete_asks_and_keeps_unless_told_yes(
         assert store.topics() == left
 
 
-def test_delete_with_yes_asks_nobody(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delete_with_yes_does_not_prompt(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "is_interactive", lambda: True)
     assert run("topic", "delete", "-s", orders, "orders", "--yes").stderr == ""
 

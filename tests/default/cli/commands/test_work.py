@@ -45,7 +45,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orders: Path) -> None:
+def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orders: Path) -> None:
     settings = ("--share", "-c", "auto.offset.reset=latest", "--path", directory)
     done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "orders", *settings)
     assert (done.exit_code, "cannot be used with --share" in " ".join(done.stderr.split())) == (2, True)
@@ -61,7 +61,7 @@ def test_setting_that_no_share_group_has_is_told(run: Run, directory: Path, orde
         ("handlers:os", 1, "pass a function that takes a record"),
     ],
 )
-def test_handler_that_is_not_there_is_told(
+def test_missing_handler_is_reported(
     run: Run, directory: Path, orders: Path, monkeypatch: pytest.MonkeyPatch, handler: str, status: int, why: str
 ) -> None:
     monkeypatch.setattr(sys, "path", list(sys.path))
@@ -70,7 +70,7 @@ def test_handler_that_is_not_there_is_told(
     assert (done.exit_code, why in " ".join(done.stderr.split())) == (status, True), done.stderr
 
 
-def test_unknown_topic_is_told_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
+def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
     done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--burst", "--path", directory)
     assert (done.exit_code, "did you mean 'orders'?" in done.stderr) == (1, True)
 

@@ -97,7 +97,7 @@ def test_kafka_python_administers_acls(store: kafkalite.Store, server: kafkalite
         admin.close()
 
 
-def test_a_right_counts_at_once_and_for_nothing_else(store: kafkalite.Store, server: kafkalite.Server) -> None:
+def test_an_acl_applies_immediately_and_only_to_its_resource(store: kafkalite.Store, server: kafkalite.Server) -> None:
     store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
     bob = settings(server, "bob")
     admin = confluent.AdminClient(bob)
@@ -119,7 +119,7 @@ def test_a_right_counts_at_once_and_for_nothing_else(store: kafkalite.Store, ser
     assert [record.value for record in store.topic("orders").read()] == [b"1", b"3"]
 
 
-def test_nobody_locks_himself_out_with_the_first_acl(store: kafkalite.Store, server: kafkalite.Server) -> None:
+def test_the_first_acl_cannot_lock_out_its_creator(store: kafkalite.Store, server: kafkalite.Server) -> None:
     admin = confluent.AdminClient(settings(server, "bob"))
     first = binding("orders", confluent.AclOperation.ALL)
     (refused,) = admin.create_acls([first]).values()

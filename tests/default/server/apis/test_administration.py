@@ -107,7 +107,7 @@ def test_a_topic_that_cannot_be_created_says_why(
     assert store.topics() == ["known"]
 
 
-def test_topics_grow_shrink_and_go(client: WireClient, store: kafkalite.Store) -> None:
+def test_create_partitions_delete_records_and_delete_topics(client: WireClient, store: kafkalite.Store) -> None:
     topic = store.topic("orders", partitions=2)
     topic.append_many([b"0", b"1", b"2"], partition=0)
 

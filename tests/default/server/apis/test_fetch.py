@@ -38,9 +38,7 @@ def test_a_fetch_waits_for_an_append(client: WireClient, server: kafkalite.Serve
     assert batch.decode(b"".join(found.records))[1].values == [b"late"]
 
 
-def test_a_fetch_waits_for_as_many_bytes_as_it_wants(
-    client: WireClient, server: kafkalite.Server, store: kafkalite.Store
-) -> None:
+def test_a_fetch_waits_for_min_bytes(client: WireClient, server: kafkalite.Server, store: kafkalite.Store) -> None:
     topic = store.topic("orders")
     topic.append(b"small")
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000, min_bytes=5000), BY_NAME)
@@ -50,7 +48,7 @@ def test_a_fetch_waits_for_as_many_bytes_as_it_wants(
     assert found.high_watermark == 2
 
 
-def test_a_fetch_ends_when_its_time_is_over(client: WireClient, store: kafkalite.Store) -> None:
+def test_a_fetch_returns_after_max_wait_ms(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
     found = fetch(client, "orders", 0, max_wait_ms=10)
     assert (found.error_code, b"".join(found.records or ())) == (0, b"")

@@ -148,7 +148,7 @@ def test_clients_and_embedded_members_share_offsets(client: WireClient, store: k
     assert committed(client, 0, version=1) == [(3, "")]
 
 
-def test_what_cannot_be_committed_says_why(client: WireClient, store: kafkalite.Store) -> None:
+def test_offset_commit_errors(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
     assert commit(client, 0, 0) == [0, 3]
     assert commit(client, 0, topic="missing") == [3]

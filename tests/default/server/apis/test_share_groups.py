@@ -193,9 +193,7 @@ def test_a_request_needs_the_present_session_epoch(topic: Any, worker: Callable[
 
 
 @pytest.mark.parametrize("said", [(1, 0, [ACCEPT]), (0, 2, [ACCEPT, ACCEPT]), (0, 0, []), (0, 0, [9]), (-1, 0, [1])])
-def test_an_acknowledgement_that_makes_no_sense_is_refused(
-    topic: Any, worker: Callable[..., Worker], said: Said
-) -> None:
+def test_an_invalid_acknowledgement_is_refused(topic: Any, worker: Callable[..., Worker], said: Said) -> None:
     topic.append_many([b"a", b"b", b"c"])
     one = worker()
     one.take()
@@ -203,14 +201,14 @@ def test_an_acknowledgement_that_makes_no_sense_is_refused(
     assert one.acknowledge((0, 2, [ACCEPT])).responses[0].partitions[0].error_code == 0
 
 
-def test_acknowledgements_that_would_hold_up_others_are_refused(topic: Any, worker: Callable[..., Worker]) -> None:
+def test_too_many_acknowledgements_are_refused(topic: Any, worker: Callable[..., Worker]) -> None:
     one = worker()
     one.take()
     assert one.acknowledge((0, 100_000, [ACCEPT] * 100_001), epoch=1).error_code == INVALID_REQUEST
     assert one.acknowledge((0, 99_999, [ACCEPT] * 100_000), epoch=1).error_code == 0
 
 
-def test_a_session_does_not_remember_any_number_of_partitions(topic: Any, worker: Callable[..., Worker]) -> None:
+def test_a_session_has_a_partition_limit(topic: Any, worker: Callable[..., Worker]) -> None:
     one = worker()
     unknown = [FetchTopic(topic_id=b"?" * 16, partitions=[FetchPartition(partition_index=at) for at in range(100_000)])]
     topic.append(b"a")
@@ -351,7 +349,7 @@ def test_a_silent_worker_loses_its_records(
     assert one.fetch().error_code == SHARE_SESSION_NOT_FOUND
 
 
-def test_records_behind_a_damaged_batch_are_delivered() -> None:
+def test_records_after_a_damaged_batch_are_delivered() -> None:
     with kafkalite.connect(":memory:") as store, serve(store, port=0) as server:
         topic = store.topic("mails")
         topic.append(b"a")
@@ -369,7 +367,7 @@ def test_records_behind_a_damaged_batch_are_delivered() -> None:
         assert (done, codes.count(CORRUPT_MESSAGE)) == ({0, 2}, 5)
 
 
-def test_a_host_that_does_not_lead_sends_clients_away(
+def test_a_follower_redirects_clients(
     server: Server, topic: Any, worker: Callable[..., Worker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server._broker, "leader_epoch", NOT_LEADING)
@@ -443,9 +441,7 @@ def test_offsets_that_compaction_removed_are_gaps(store: kafkalite.Store, worker
     assert store.admin.groups()[0].lag == 0
 
 
-def test_a_heartbeat_says_what_the_member_has(
-    store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]
-) -> None:
+def test_a_heartbeat_returns_the_assignment(store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]) -> None:
     one = worker()
 
     def assigned(beaten: Any) -> dict[bytes, list[int]]:
@@ -546,7 +542,7 @@ def test_tools_see_and_change_the_offsets_of_a_group_without_members(
     assert len(one.take(epoch=0)) == 3
 
 
-def test_a_worker_needs_rights_to_the_group_and_to_the_topic(
+def test_a_worker_needs_permissions_on_the_group_and_the_topic(
     store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]
 ) -> None:
     topic.append(b"a")
@@ -588,7 +584,7 @@ def test_an_assigned_topic_is_forgotten_with_its_group(
     assert store.admin.groups()[0].partitions == ()
 
 
-def test_a_deleted_topic_is_told_to_its_workers(
+def test_a_deleted_topic_is_reported_to_its_workers(
     store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]
 ) -> None:
     topic.append(b"a")
@@ -603,7 +599,7 @@ def test_a_deleted_topic_is_told_to_its_workers(
     assert one.take(topics=(), forgotten_topics_data=[forgotten]) == []
 
 
-def test_a_session_goes_on_when_a_right_returns(
+def test_a_session_resumes_when_a_permission_is_restored(
     store: kafkalite.Store, topic: Any, worker: Callable[..., Worker]
 ) -> None:
     one = worker()
@@ -615,7 +611,7 @@ def test_a_session_goes_on_when_a_right_returns(
     assert one.take(topics=()) == [(b"a", 1)]
 
 
-def test_a_member_that_missed_an_answer_is_told_its_partitions_again(topic: Any, worker: Callable[..., Worker]) -> None:
+def test_the_assignment_is_resent_after_a_lost_response(topic: Any, worker: Callable[..., Worker]) -> None:
     one = worker()
     before = one.beat(0, "later").member_epoch
     missed = one.beat(before, "mails")

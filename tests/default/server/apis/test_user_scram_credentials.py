@@ -72,7 +72,7 @@ def upsertion(**fields: Any) -> ScramCredentialUpsertion:
         (93, [upsertion(salted_password=bytes(64))]),
     ],
 )
-def test_what_cannot_be_done_changes_nothing(
+def test_an_invalid_request_changes_nothing(
     server: kafkalite.Server, store: kafkalite.Store, error_code: int, changes: list[Any]
 ) -> None:
     request = AlterUserScramCredentialsRequest(

@@ -98,7 +98,7 @@ def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: C
     assert admin.read_offsets(engine_of(store), "g") == {T0: Committed(1, "said")}
 
 
-def test_who_may_not_commit_is_told_why(served: ClassicGroups) -> None:
+def test_refused_commits_have_error_codes(served: ClassicGroups) -> None:
     member_id = member(served)
     unknown, large = TopicPartition("t", 7), TopicPartition("t", 1)
     offsets = {T0: Committed(1), unknown: Committed(1), large: Committed(1, "x" * 4097)}

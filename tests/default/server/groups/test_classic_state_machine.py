@@ -1,4 +1,4 @@
-"""The classic group, event by event, and by chance."""
+"""The classic group's state machine, with single events and with random sequences."""
 
 import itertools
 import random
@@ -94,7 +94,7 @@ def stable(script: Script) -> tuple[str, str]:
     return a, b
 
 
-def test_two_members_meet(script: Script) -> None:
+def test_two_members_join_and_sync(script: Script) -> None:
     first = script.join("a")
     assert first == JoinResult(
         "join a-1", ErrorCode.NONE, "a-1", 1, "consumer", "range", "a-1", (JoinedMember("a-1", None, b"topics"),)
@@ -122,7 +122,7 @@ def test_a_dynamic_member_joins_with_its_id_first(script: Script) -> None:
     assert script.join("b", "b-3").code is ErrorCode.UNKNOWN_MEMBER_ID, "its id has expired"
 
 
-def test_an_id_that_was_given_out_is_waited_for(script: Script) -> None:
+def test_a_rebalance_waits_for_a_pending_member_id(script: Script) -> None:
     a, _ = stable(script)
     asked = script.join("c", must_know_id=True)
     script.join("a", a)
@@ -154,7 +154,7 @@ def test_another_type_of_members_is_refused(script: Script) -> None:
     assert refused.code is ErrorCode.INCONSISTENT_GROUP_PROTOCOL
 
 
-def test_the_protocol_that_most_members_like_best_wins(script: Script) -> None:
+def test_the_protocol_with_the_most_votes_is_selected(script: Script) -> None:
     def likes(*names: str) -> tuple[AssignmentProtocol, ...]:
         return tuple(AssignmentProtocol(name, name.encode()) for name in names)
 
@@ -165,7 +165,7 @@ def test_the_protocol_that_most_members_like_best_wins(script: Script) -> None:
     assert {one.metadata for one in script.last("a").members} == {b"sticky"}
 
 
-def test_a_change_while_the_leader_assigns_begins_anew(script: Script) -> None:
+def test_a_change_during_assignment_restarts_the_rebalance(script: Script) -> None:
     a, b = stable(script)
     script.join("a", a)
     script.join("b", b)
@@ -179,7 +179,7 @@ def test_a_change_while_the_leader_assigns_begins_anew(script: Script) -> None:
     assert script.beat(a, 1) is ErrorCode.ILLEGAL_GENERATION
 
 
-def test_a_member_that_did_not_hear_is_told_again(script: Script) -> None:
+def test_a_lost_response_is_repeated(script: Script) -> None:
     a, b = stable(script)
     assert script.join("b", b).generation == 2, "nothing has changed"
     assert script.join("b", b, (AssignmentProtocol("range", b"other topics"),)) is None
@@ -200,7 +200,7 @@ def test_a_member_that_sends_no_heartbeat_is_lost(script: Script) -> None:
     assert [one.member_id for one in script.join("a", a).members] == [a]
 
 
-def test_who_does_not_join_again_in_time_is_left_behind(script: Script) -> None:
+def test_a_member_that_does_not_rejoin_in_time_is_removed(script: Script) -> None:
     a, b = stable(script)
     script.join("c")
     for _ in range(12):
@@ -212,7 +212,7 @@ def test_who_does_not_join_again_in_time_is_left_behind(script: Script) -> None:
     assert script.last("c").leader == "c-6"
 
 
-def test_who_does_not_ask_for_its_assignment_in_time_is_left_behind(script: Script) -> None:
+def test_a_member_that_does_not_sync_in_time_is_removed(script: Script) -> None:
     a, b = stable(script)
     script.join("a", a)
     script.join("b", b, (AssignmentProtocol("range", b"new"),))
@@ -329,7 +329,7 @@ def test_a_group_survives_a_restart(script: Script) -> None:
     assert again.sync(b).assignment == b"1"
 
 
-def test_who_may_commit(script: Script) -> None:
+def test_commit_validation(script: Script) -> None:
     assert script.group.commit_code("", -1) is ErrorCode.NONE
     a, b = stable(script)
     assert script.group.commit_code("", -1) is ErrorCode.UNKNOWN_MEMBER_ID
@@ -343,7 +343,7 @@ def test_who_may_commit(script: Script) -> None:
 
 
 @pytest.mark.parametrize("delay_ms", [0, 500])
-def test_every_request_is_answered_once_whatever_comes(seed: int, delay_ms: int) -> None:
+def test_every_request_is_answered_once_under_random_events(seed: int, delay_ms: int) -> None:
     chance = random.Random(seed)
     for _ in range(60):
         script = Script(initial_delay_ms=delay_ms)

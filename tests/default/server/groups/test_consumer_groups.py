@@ -93,7 +93,7 @@ def refused(call: Callable[[], object]) -> int:
     return caught.value.kafka_code
 
 
-def test_a_client_keeps_a_partition_until_it_says_that_it_gave_it_up(
+def test_a_client_owns_a_partition_until_it_confirms_the_revocation(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
     client = Client(groups)
@@ -114,7 +114,7 @@ def test_a_client_keeps_a_partition_until_it_says_that_it_gave_it_up(
     assert client.partitions == {0, 1}
 
 
-def test_a_partition_that_a_client_was_never_told_of_moves_with_its_next_heartbeat(
+def test_a_partition_never_sent_to_a_client_moves_with_its_next_heartbeat(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
     by_range = {"partition_assignment_strategy": "range"}  # gives the last partition to the client, each time
@@ -129,7 +129,7 @@ def test_a_partition_that_a_client_was_never_told_of_moves_with_its_next_heartbe
         assert {record.partition for record in second.poll(timeout=60)} == {1 - told}
 
 
-def test_a_partition_that_a_client_may_just_begin_is_not_free(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+def test_a_partition_just_sent_to_a_client_is_not_reassigned(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     one, two = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
     one.beat()
     one.has(0)
@@ -252,7 +252,7 @@ def test_a_client_keeps_its_instance_id_if_another_one_is_refused(groups: Consum
     assert client.beat(member_epoch=epoch, instance_id="A").member_id == "one"
 
 
-def test_the_next_server_goes_on_with_the_clients(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+def test_a_restarted_server_resumes_the_clients(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups, instance_id="desk-1")
     client.has(0, 1)
     groups.close()
@@ -294,7 +294,7 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
     assert admin.read_offsets(engine_of(store), "g")[gone].offset == 3
 
 
-def test_a_member_whose_new_wishes_are_refused_is_still_one_and_can_leave(
+def test_a_member_whose_new_subscription_is_refused_stays_and_can_leave(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
     one, two = Client(groups), Client(groups, "two")
@@ -331,7 +331,7 @@ def test_a_silent_client_is_removed_when_the_store_is_free_again(
     with monkeypatch.context() as patch:
         patch.setattr(engine_of(store), "decide", refuse)
         until(lambda: (groups.tick(), is_tried)[1], "its session ends")
-    until(lambda: (groups.tick(), not groups.knows("g", "one"))[1], "the next try")
+    until(lambda: (groups.tick(), not groups.has_client("g", "one"))[1], "the next try")
     assert engine_of(store).read(groups_with_clients) == []
     groups.close()
 
@@ -450,7 +450,7 @@ def test_a_pattern_survives_the_server(store: kafkalite.Store, groups: ConsumerG
         r"(?i)(?s)\Qa.b\E[[:alpha:]]\pL+",
     ],
 )
-def test_usual_patterns_are_taken(groups: ConsumerGroups, regex: str) -> None:
+def test_common_patterns_are_accepted(groups: ConsumerGroups, regex: str) -> None:
     assert Client(groups, subscribed_topic_names=None, subscribed_topic_regex=regex)
 
 
@@ -462,7 +462,7 @@ def test_a_pattern_may_ignore_case(store: kafkalite.Store, groups: ConsumerGroup
 @pytest.mark.parametrize("regex", ["(?x)t#", r"(t)\1"])
 def test_what_re2_does_not_have_is_refused(groups: ConsumerGroups, regex: str) -> None:
     assert refused(lambda: Client(groups, subscribed_topic_regex=regex)) == 128
-    assert not groups.knows("g", "one")
+    assert not groups.has_client("g", "one")
 
 
 def test_a_pattern_finds_topics_that_come_later(store: kafkalite.Store, groups: ConsumerGroups) -> None:

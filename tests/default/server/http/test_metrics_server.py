@@ -13,7 +13,7 @@ from kafkalite.metrics import StoreCollector
 from kafkalite.server.http.metrics_server import serve_metrics
 
 
-def test_names_of_topics_need_a_login_and_the_right_to_describe_the_cluster(store: kafkalite.Store) -> None:
+def test_metrics_need_a_login_and_describe_on_the_cluster(store: kafkalite.Store) -> None:
     def scrape(login: bytes = b"") -> tuple[int, bool]:
         with contextlib.closing(http.client.HTTPConnection(server.host, server.port, timeout=60)) as connection:
             connection.request("GET", "/metrics", headers={"Authorization": b"Basic " + base64.b64encode(login)})

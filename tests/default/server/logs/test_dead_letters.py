@@ -59,7 +59,7 @@ def test_a_letter_may_have_more_headers_than_a_record(open_store: OpenStore) -> 
     assert dead.end_offsets() == {0: 1}
 
 
-def test_a_worker_with_minimal_rights_knows_the_current_retention(
+def test_a_worker_with_minimal_permissions_knows_the_current_retention(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kafkalite.remote.native.server.METADATA_SECONDS", -1)

@@ -94,7 +94,7 @@ def offsets(found: FetchedPartition) -> list[tuple[int, int]]:
     return [(one.base_offset, one.last_offset) for one in envelopes]
 
 
-def test_a_batch_is_stored_as_it_came_and_fetched_so(store: kafkalite.Store, logs: PartitionLogs) -> None:
+def test_a_batch_is_stored_and_fetched_unchanged(store: kafkalite.Store, logs: PartitionLogs) -> None:
     one = sent(b"a", None, codec=compression.ZSTD, headers=[(("h", b"1"),), None])
     assert append(logs, store, one, one) == [Appended(0), Appended(2)]
     found = fetch(logs, store, 0)
@@ -131,7 +131,7 @@ def test_compressed_batches_of_clients_are_read_embedded(
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
-def test_a_small_batch_with_far_too_much_in_it_is_refused_without_the_memory(
+def test_a_decompression_bomb_is_refused_in_bounded_memory(
     store: kafkalite.Store, logs: PartitionLogs, policy: str
 ) -> None:
     store.topic("t").alter(cleanup_policy=policy, max_message_bytes=MOST // 16)
@@ -182,7 +182,7 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
     ]
 
 
-def test_the_time_of_the_append_takes_the_place_of_the_clients(store: kafkalite.Store, logs: PartitionLogs) -> None:
+def test_log_append_time_replaces_the_clients_timestamp(store: kafkalite.Store, logs: PartitionLogs) -> None:
     store.topic("t").alter(message_timestamp_type="LogAppendTime")
     (appended,) = append(logs, store, sent(b"a", b"b", timestamp_deltas=[0, 7]))
     assert appended.log_append_time_ms > 1_000_000
@@ -198,7 +198,7 @@ def numbered(sequence: int, epoch: int = 0, count: int = 1) -> memoryview:
     return sent(*values, producer_id=7, producer_epoch=epoch, base_sequence=sequence)
 
 
-def test_a_producer_may_repeat_itself_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_producer_may_retry_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "s.klite"
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
@@ -269,7 +269,7 @@ def test_records_without_a_timestamp_survive_a_mirror(
 # Fetching
 
 
-def test_a_fetch_ends_where_its_bytes_do(store: kafkalite.Store, logs: PartitionLogs) -> None:
+def test_a_fetch_respects_max_bytes(store: kafkalite.Store, logs: PartitionLogs) -> None:
     for partition in (0, 1):
         append(logs, store, *[sent(bytes(1000)) for _ in range(5)], partition=partition)
     size = len(sent(bytes(1000)))

@@ -334,7 +334,7 @@ def test_an_embedded_reader_aborts_what_a_server_left_behind(
     assert embedded(topic) == [b"b"]
 
 
-def test_a_deleted_topic_does_not_keep_a_transaction_from_its_end(
+def test_a_deleted_topic_does_not_block_end_txn(
     client: WireClient, store: kafkalite.Store, topic: Any, version: int
 ) -> None:
     producer = Producer(client, version)
@@ -407,7 +407,7 @@ def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, ve
         assert producers(store) == before
 
 
-def test_a_transaction_that_begins_behind_unpublished_records_does_not_show_them(
+def test_a_transaction_that_begins_after_unpublished_records_does_not_show_them(
     client: WireClient, server: Server, topic: Any
 ) -> None:
     topic.append(b"a")

@@ -1,4 +1,4 @@
-"""Clients that log in, and those that do not get in."""
+"""SASL authentication: successful and refused logins."""
 
 import base64
 import logging
@@ -83,7 +83,7 @@ def is_closed(client: WireClient) -> bool:
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_who_knows_the_password_gets_in(guarded: kafkalite.Server, mechanism: str) -> None:
+def test_a_correct_password_authenticates(guarded: kafkalite.Server, mechanism: str) -> None:
     with WireClient(guarded.host, guarded.port) as client:
         assert log_in(client, mechanism, "alice", PASSWORD) == 0
         assert client.call(METADATA, MetadataRequest(topics=None)).brokers
@@ -93,7 +93,7 @@ def test_who_knows_the_password_gets_in(guarded: kafkalite.Server, mechanism: st
             assert is_closed(client)
 
 
-def test_before_that_a_client_may_only_ask_for_versions(client: WireClient) -> None:
+def test_only_api_versions_is_allowed_before_authentication(client: WireClient) -> None:
     asked = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     assert client.call(API_VERSIONS, asked).error_code == 0
     found = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="GSSAPI"))
@@ -118,7 +118,7 @@ def test_a_connection_has_one_attempt(client: WireClient) -> None:
     assert is_closed(client)
 
 
-def test_large_requests_are_for_those_who_are_in(client: WireClient, guarded: kafkalite.Server) -> None:
+def test_large_requests_need_authentication(client: WireClient, guarded: kafkalite.Server) -> None:
     size = request_stream.UNTRUSTED_BYTES + 1
     with WireClient(guarded.host, guarded.port) as stranger:
         stranger.socket.sendall(SIZE.pack(size))
@@ -128,12 +128,12 @@ def test_large_requests_are_for_those_who_are_in(client: WireClient, guarded: ka
     assert produce(client, "large", sent(random.Random(0).randbytes(size))).error_code == 0
 
 
-def test_a_silent_stranger_is_dropped(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_unauthenticated_connection_is_dropped(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_stream, "TRANSFER_SECONDS", 0.01)
     assert is_closed(client)
 
 
-def test_the_first_user_closes_a_server_that_was_open(store: kafkalite.Store) -> None:
+def test_the_first_user_makes_a_running_server_require_logins(store: kafkalite.Store) -> None:
     with kafkalite.serve(store, port=0) as server:
         with WireClient(server.host, server.port) as client:
             assert client.call(METADATA, MetadataRequest(topics=None)).brokers
@@ -159,7 +159,7 @@ def test_the_first_user_ends_connections_that_were_open(store: kafkalite.Store) 
         assert is_closed(waiting)
 
 
-def test_a_stranger_cannot_stay_by_asking_for_versions(client: WireClient) -> None:
+def test_api_versions_does_not_keep_an_unauthenticated_connection_open(client: WireClient) -> None:
     ask = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     for _ in range(connection.MAX_LOGIN_REQUESTS):
         client.call(API_VERSIONS, ask)
@@ -211,7 +211,7 @@ def refuses_strangers(server: kafkalite.Server) -> None:
         assert is_closed(client)
 
 
-def test_a_login_may_have_an_end(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_login_can_expire(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients go on by logging in again on the same connection (KIP-368)."""
     store.admin.add_user("alice", PASSWORD)
     with (
@@ -231,7 +231,7 @@ def test_a_login_may_have_an_end(store: kafkalite.Store, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("has_tls", [True, False])
-def test_a_password_is_not_sent_in_the_open(
+def test_plain_needs_tls_or_loopback(
     store: kafkalite.Store, certificate: Path, monkeypatch: pytest.MonkeyPatch, *, has_tls: bool
 ) -> None:
     """Here this machine passes for another one."""
@@ -252,7 +252,7 @@ def trusting() -> ssl.SSLContext:
     return context
 
 
-def test_a_name_does_not_tell_whether_it_has_a_user(guarded: kafkalite.Server) -> None:
+def test_a_login_does_not_reveal_whether_a_user_exists(guarded: kafkalite.Server) -> None:
     """Strangers get a salt and a number of iterations too, the same ones each time."""
 
     def first_answer(name: str) -> list[str]:

@@ -68,14 +68,14 @@ def test_names_patterns_principals_and_hosts(name: str, fields: dict[str, Any], 
     assert {one for one in ("orders", "orders-eu", "users") if allows([acl(name=name, **fields)], name=one)} == expected
 
 
-def test_a_ban_counts_more_wherever_it_stands() -> None:
+def test_deny_takes_precedence_in_any_order() -> None:
     ban, permission = acl(name="ord", pattern_type="PREFIXED", permission="DENY"), acl(name="*")
     assert allows([permission, ban], name="users")
     for acls in ([permission, ban], [ban, permission]):
         assert not allows(acls)
 
 
-def test_no_ban_reaches_a_super_user() -> None:
+def test_deny_does_not_apply_to_a_super_user() -> None:
     rules = Rules(0, [acl("ALL", "*", permission="DENY")], ["User:bob"])
     assert rules.allows(BOB, "READ", "TOPIC", "orders")
     assert rules.allows_some(BOB, "WRITE", "TOPIC")
@@ -99,7 +99,7 @@ def test_an_idempotent_producer_needs_some_topic(acls: list[Acl], expected: bool
     assert Rules(0, acls).allows_some(BOB, "WRITE", "TOPIC") == expected
 
 
-def test_answers_about_names_that_no_resource_has_are_not_remembered() -> None:
+def test_decisions_about_overlong_names_are_not_cached() -> None:
     """A client may ask about 10,000 groups whose names have megabytes."""
     rules = Rules(0, [acl(resource_type="GROUP", name="g", pattern_type="PREFIXED")])
     for name, expected in (("g" * MAX_CACHED_NAME_LENGTH, 1), ("g" * (MAX_CACHED_NAME_LENGTH + 1), 1)):
@@ -107,7 +107,7 @@ def test_answers_about_names_that_no_resource_has_are_not_remembered() -> None:
         assert rules.cached_decisions == expected
 
 
-def test_a_host_has_many_spellings() -> None:
+def test_host_addresses_are_normalized() -> None:
     """Java writes all groups of an IPv6 address, Python none of the zeros."""
     ban = acl(permission="DENY", host="2001:DB8:0:0:0:0:0:1")
     rules = Rules(0, [acl(), ban])

@@ -1,4 +1,4 @@
-"""Every API that is served asks for its rights. Each request is made from its table, so a new API is tested too."""
+"""Every API that is served checks its permissions. Each request is made from its table, so a new API is tested too."""
 
 import re
 from collections.abc import Iterator
@@ -109,7 +109,7 @@ def granted(operation: Any, kind: ResourceType) -> Acl:
     [key for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions],
     ids=lambda key: str(APIS[key].request.__name__),
 )
-def test_a_request_is_refused_without_its_rights_and_only_then(
+def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
     store: kafkalite.Store, client: WireClient, key: int
 ) -> None:
     api, refusals = APIS[key], set(AUTHORIZATION_ERRORS.values())
@@ -132,7 +132,7 @@ def test_a_request_is_refused_without_its_rights_and_only_then(
     [OFFSET_COMMIT, OFFSET_FETCH, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, TXN_OFFSET_COMMIT],
     ids=lambda api: str(api.request.__name__),
 )
-def test_a_request_about_several_resources_needs_all_its_rights(
+def test_a_request_about_several_resources_needs_all_its_permissions(
     store: kafkalite.Store, client: WireClient, api: Api
 ) -> None:
     version = LAST_FOR_CLIENTS.get(api.key, api.last)
@@ -194,7 +194,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
             assert b"secret" not in client.receive_frame(), request
 
 
-def test_a_refusal_does_not_tell_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:
+def test_a_refusal_does_not_reveal_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:
     topic_id = store.topic("secret")._state.topic_id
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     wanted = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)

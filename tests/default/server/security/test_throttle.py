@@ -59,7 +59,7 @@ def simulated(monkeypatch: pytest.MonkeyPatch) -> Simulated:
     return found
 
 
-def test_a_client_may_be_fast_for_a_moment_and_not_for_long(simulated: Simulated) -> None:
+def test_a_quota_allows_only_a_short_burst(simulated: Simulated) -> None:
     quotas = {((USER, "bob"),): 100.0}
     assert simulated.wait_ms(0, 1000, quotas) == 0
     assert simulated.wait_ms(0, 50, quotas) == 500
@@ -69,7 +69,7 @@ def test_a_client_may_be_fast_for_a_moment_and_not_for_long(simulated: Simulated
     assert simulated.wait_ms(5000, 1000, quotas) == 0
 
 
-def test_the_most_exact_quota_counts(simulated: Simulated) -> None:
+def test_the_most_specific_quota_applies(simulated: Simulated) -> None:
     entities = [
         ((CLIENT, "app"), (USER, "bob")),
         ((CLIENT, None), (USER, "bob")),
@@ -106,9 +106,7 @@ def test_buckets_of_clients_that_have_gone_are_forgotten(simulated: Simulated, m
     assert simulated.wait_ms(10, 100, quotas, "bob", "app-0") == 1000  # its bucket was not empty, so it was kept
 
 
-def test_a_client_with_ever_new_names_takes_no_more_memory(
-    simulated: Simulated, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_changing_client_ids_use_bounded_memory(simulated: Simulated, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(throttle, "MAX_BUCKETS", 10)
     quotas = {((CLIENT, None),): 100.0}
     assert simulated.wait_ms(0, 1100, quotas, "bob", "slow") == 1000
@@ -144,7 +142,7 @@ def test_a_consumer_gets_no_more_at_once_than_its_quota_allows(
     assert second.throttle_time_ms > 1000
 
 
-def test_confluent_kafka_is_told(store: kafkalite.Store, server: kafkalite.Server) -> None:
+def test_confluent_kafka_receives_the_throttle_time(store: kafkalite.Store, server: kafkalite.Server) -> None:
     store.topic("t")
     alter_quotas(engine_of(store), ((CLIENT, None),), {PRODUCER: RATE})
     events: list[Any] = []
@@ -201,7 +199,7 @@ def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireCl
         ({}, {PRODUCER: 1.0}, "name a user"),
     ],
 )
-def test_a_quota_that_cannot_be_kept_is_refused(
+def test_an_invalid_quota_is_refused(
     store: kafkalite.Store, client: WireClient, entity: dict[str, str | None], rates: dict[str, float], message: str
 ) -> None:
     code, said = altered(client, entity, **rates)

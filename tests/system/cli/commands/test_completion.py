@@ -69,7 +69,7 @@ def completed(words: str, **environment: str) -> list[str]:
     return [line.partition(",")[2] for line in done.stdout.splitlines() if line]
 
 
-def test_verbs_options_and_topics_complete(orders: Path) -> None:
+def test_commands_options_and_topics_complete(orders: Path) -> None:
     assert completed("kafkalite cons") == ["console", "consume"]
     assert completed("kafkalite topic de") == ["delete", "describe"]
     assert "--partition" in completed("kafkalite consume --pa")
@@ -78,6 +78,6 @@ def test_verbs_options_and_topics_complete(orders: Path) -> None:
     assert completed("kafkalite topic describe o", KAFKALITE_STORE=str(orders)) == ["orders"]
 
 
-def test_topics_of_no_store_are_none(tmp_path: Path) -> None:
+def test_a_missing_store_completes_no_topics(tmp_path: Path) -> None:
     assert completed(f"kafkalite consume -s {tmp_path}/absent.klite o") == []
     assert list(tmp_path.iterdir()) == []

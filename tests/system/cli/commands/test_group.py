@@ -21,9 +21,7 @@ with kafkalite.connect(sys.argv[1]) as store, store.consumer_group("billing", "o
 
 
 @pytest.mark.parametrize("is_open_elsewhere", [True, False])
-def test_killed_member_is_no_member_and_what_it_confirmed_stays(
-    run: Run, orders: Path, *, is_open_elsewhere: bool
-) -> None:
+def test_a_killed_member_is_removed_and_its_offsets_stay(run: Run, orders: Path, *, is_open_elsewhere: bool) -> None:
     store = kafkalite.connect(orders) if is_open_elsewhere else None
     subprocess.run([sys.executable, "-c", DIES, str(orders)], check=False, timeout=60)
     if store is not None:

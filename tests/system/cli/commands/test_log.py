@@ -30,7 +30,7 @@ def test_what_follows_the_tail_of_a_killed_store_is_no_damage(run: Run, path: Pa
     assert positions(path) == whole
 
 
-def test_damage_before_the_tail_of_a_killed_store_is_told(run: Run, tmp_path: Path) -> None:
+def test_damage_before_the_tail_of_a_killed_store_is_reported(run: Run, tmp_path: Path) -> None:
     path = tmp_path / "damaged.klite"  # not proved sound at the end: it is not
     whole = killed(path)
     file, start = journal_file(path, 1)

@@ -10,7 +10,7 @@ from tests.kit import procs
 __all__ = ["shop"]  # fixtures
 
 
-def test_a_signal_ends_it(shop: Path, tmp_path: Path) -> None:
+def test_a_signal_stops_the_mirror(shop: Path, tmp_path: Path) -> None:
     code = "from kafkalite.__main__ import main; main()"
     with kafkalite.connect(tmp_path / "copy.klite") as copy:
         users = copy.topic("users").read(until=None)

@@ -5,7 +5,7 @@ from pathlib import Path
 from tests.system.cli.test_terminal import in_terminal
 
 
-def test_a_terminal_is_drawn_anew_until_ctrl_c(orders: Path) -> None:
+def test_a_terminal_is_redrawn_until_ctrl_c(orders: Path) -> None:
     status, shown = in_terminal(
         "top", orders, "-i", 0.1, type_in=b"\x03", when=lambda seen: seen.count(b"PARTITIONS") > 1
     )

@@ -10,7 +10,7 @@ import kafkalite
 from tests.default.cli.commands.test_user import password_is
 
 
-def test_a_terminal_is_asked_twice_and_shows_nothing(orders: Path) -> None:
+def test_the_password_prompt_is_hidden_and_confirmed(orders: Path) -> None:
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "kafkalite", "user", "add", str(orders), "alice"]
     environment = {**os.environ, "PYTHONPATH": str(Path(kafkalite.__file__).parent.parent)}

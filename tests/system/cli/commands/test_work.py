@@ -51,7 +51,7 @@ def worker_of(process: "subprocess.Popen[str]") -> int:
     return int(found[1])
 
 
-def test_burst_handles_all_that_there_is_and_ends(directory: Path, orders: Path) -> None:
+def test_burst_handles_existing_records_and_exits(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:handle", "--burst", "-p", "2", "--value", "str") as process:
         output, log = process.communicate(timeout=PATIENCE_S)
     assert (process.returncode, output) == (0, "")
@@ -79,7 +79,7 @@ def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) 
     assert (process.returncode, output) == (0, "UUID('00000000-0000-0000-0000-000000000007') 42\n")
 
 
-def test_share_group_gives_up_failed_records_and_goes_on(directory: Path, orders: Path) -> None:
+def test_share_group_gives_up_failed_records_and_continues(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:Desk.fail", "--share", "--retries", "0", "--burst") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
     assert (process.returncode, log.count("archived, there is no dead letter topic")) == (0, 5)
@@ -109,7 +109,7 @@ def test_failed_records_go_to_the_dead_letter_topic(directory: Path, orders: Pat
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_first_signal_finishes_the_record_in_hand_with_status_0(
+def test_first_signal_finishes_the_in_flight_record_with_status_0(
     waiting: "subprocess.Popen[str]", directory: Path, number: signal.Signals
 ) -> None:
     waiting.send_signal(number)

@@ -1,4 +1,4 @@
-"""The works of a client, done with aiokafka."""
+"""The client scenarios, implemented with aiokafka."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""The works of a client, done with confluent-kafka."""
+"""The client scenarios, implemented with confluent-kafka."""
 
 import signal
 import sys

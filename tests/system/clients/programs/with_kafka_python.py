@@ -1,4 +1,4 @@
-"""The works of a client, done with kafka-python."""
+"""The client scenarios, implemented with kafka-python."""
 
 import signal
 import sys

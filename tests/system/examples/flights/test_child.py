@@ -17,7 +17,7 @@ def is_alive(pid: int) -> bool:
     return True
 
 
-def test_failure_carries_the_childs_complaint(tmp_path: Path) -> None:
+def test_failure_includes_the_childs_stderr(tmp_path: Path) -> None:
     with (
         Child("reader", tmp_path / "absent.klite", "flights") as child,
         pytest.raises(DemoFailedError, match=r"reader exited with status 1; stderr:[\s\S]*absent\.klite"),
@@ -30,7 +30,7 @@ def test_child_that_prints_nothing_has_failed(tmp_path: Path) -> None:
         child.answer()
 
 
-def test_speaking_to_a_child_that_has_ended_is_not_an_error() -> None:
+def test_writing_to_an_exited_child_is_not_an_error() -> None:
     with Child("snippets") as child:
         child.process.wait()
         child.say("go")

@@ -1,4 +1,4 @@
-"""The group of the demo: members really killed, and measurements that would notice what is amiss."""
+"""The group of the demo: members really killed, and measurements that would detect an error."""
 
 import io
 from pathlib import Path
@@ -33,7 +33,7 @@ def test_one_record_is_enough(store: kafkalite.Store, store_path: Path, tmp_path
     assert result.is_proved, result
 
 
-def test_member_whose_starter_is_gone_before_the_word_ends(
+def test_a_member_exits_if_its_parent_dies_before_the_start_signal(
     store: kafkalite.Store, store_path: Path, tmp_path: Path
 ) -> None:
     store.topic("work").append(b"a")

@@ -117,7 +117,7 @@ def test_data_comes_from_the_option_or_the_environment(temporary: Path, tmp_path
         assert "some.csv: 40 departures" in done.stdout
 
 
-def test_absent_data_is_a_usage_error_and_strange_data_a_line(temporary: Path, tmp_path: Path) -> None:
+def test_missing_data_is_a_usage_error_and_invalid_data_a_one_line_error(temporary: Path, tmp_path: Path) -> None:
     assert demo(temporary, "--data", tmp_path / "absent").returncode == 2
     strange = tmp_path / "strange.csv"
     strange.write_text("a,b\n1,2\n")
@@ -138,7 +138,7 @@ def test_data_without_lines_is_refused(temporary: Path, tmp_path: Path) -> None:
     assert "holds no flights" in done.stderr
 
 
-def test_ctrl_c_ends_with_130_and_leaves_neither_words_nor_files_nor_children(temporary: Path) -> None:
+def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "examples.flights", *SMALL[:-1], "1000"],
         stdout=subprocess.PIPE,
@@ -169,7 +169,7 @@ def processes_naming(path: Path) -> list[str]:
 
 
 @pytest.mark.full
-def test_terminal_gets_colour_and_a_progress_bar(temporary: Path) -> None:
+def test_terminal_gets_color_and_a_progress_bar(temporary: Path) -> None:
     leader, follower = pty.openpty()
     with subprocess.Popen(
         [sys.executable, "-P", "-m", "examples.flights", *SMALL],

@@ -90,7 +90,7 @@ def test_encoding_without_block_characters_draws_with_hashes(january: Flights) -
     assert "UA United Air Lines          4,605  ####" in text
 
 
-def test_terminal_gets_colour(january: Flights) -> None:
+def test_terminal_gets_color(january: Flights) -> None:
     file = io.StringIO()
     report = Report(Console(file=file, width=80, force_terminal=True, color_system="standard", _environ={}))
     report.summarized(summarize(record(row.line) for row in january.rows[:100]))
@@ -121,7 +121,7 @@ def test_bar_is_empty_full_and_exact_to_an_eighth() -> None:
     assert bar(0.5, 10, is_ascii=True) == "#####"
 
 
-def test_rates_say_no_more_than_three_figures() -> None:
+def test_rates_have_three_significant_digits() -> None:
     assert rate(123_456, 1.0) == "123,000 records/s"
     assert rate(1_234_567, 0.5) == "2,470,000 records/s"
     assert rate(7, 2.0) == "4 records/s"

@@ -17,7 +17,7 @@ def line(carrier: str, hour: int, delay: str) -> bytes:
     return ",".join(fields).encode()
 
 
-def test_early_departures_count_negative_and_cancelled_ones_apart() -> None:
+def test_early_departures_count_negative_and_canceled_ones_apart() -> None:
     summary = summarize(record(line(*row)) for row in [("UA", 5, "-4"), ("UA", 6, "10"), ("UA", 6, "NA")])
     assert summary.by_carrier == {"UA": Tally(departures=2, delay=6, cancelled=1)}
     assert summary.by_hour == {5: Tally(1, -4, 0), 6: Tally(1, 10, 1)}

@@ -15,7 +15,7 @@ from tests.default.server.security.test_tls import issue
 __all__ = ["issue"]  # fixtures
 
 
-def test_a_certificate_may_be_its_own_authority(tmp_path: Path, issue: Callable[..., Path]) -> None:
+def test_a_certificate_may_be_self_signed(tmp_path: Path, issue: Callable[..., Path]) -> None:
     """As the guide has users make it."""
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
     command += ["-days", "30", "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]

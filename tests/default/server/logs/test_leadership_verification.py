@@ -1,4 +1,4 @@
-"""A leader that cannot prove that it still leads answers nothing from its own state, except fetches."""
+"""A leader that cannot verify that it still leads answers nothing from its own state, except fetches."""
 
 from collections.abc import Iterator
 from unittest.mock import Mock
@@ -15,17 +15,17 @@ pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture
-def prove() -> Mock:
+def verify() -> Mock:
     return Mock()
 
 
 @pytest.fixture
-def client(open_store: OpenStore, prove: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[kafkalite.Store]:
+def client(open_store: OpenStore, verify: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[kafkalite.Store]:
     monkeypatch.setattr("kafkalite.remote.native.server.METADATA_SECONDS", 3600)
     store = open_store(":memory:")
     store.topic("t", partitions=1, key_index=True).append(b"old", key=b"k")
     addresses: dict[int, tuple[str, int]] = {}
-    cluster = Replication(is_leading=True, brokers=lambda: Brokers(addresses, 1, (1,), 0), prove=prove)
+    cluster = Replication(is_leading=True, brokers=lambda: Brokers(addresses, 1, (1,), 0), verify_leadership=verify)
     with kafkalite.Server(
         store, "127.0.0.1", 0, resolved("server", {}), None, insecure=False, cluster=cluster
     ) as server:
@@ -34,7 +34,7 @@ def client(open_store: OpenStore, prove: Mock, monkeypatch: pytest.MonkeyPatch) 
             yield connected
 
 
-def test_reads_and_refusals_are_repeated_until_they_are_proved(client: kafkalite.Store, prove: Mock) -> None:
+def test_reads_and_refusals_are_retried_until_leadership_is_verified(client: kafkalite.Store, verify: Mock) -> None:
     topic = client.topic("t")
 
     def refused() -> None:
@@ -43,22 +43,22 @@ def test_reads_and_refusals_are_repeated_until_they_are_proved(client: kafkalite
 
     for call in (lambda: topic.get(b"k"), topic.end_offsets, refused):
         call()  # the first one also looks up the topic
-        prove.reset_mock()
+        verify.reset_mock()
         call()
-        count = prove.call_count
+        count = verify.call_count
         assert count
         for failing in range(count):
-            prove.side_effect = answers = iter(
+            verify.side_effect = answers = iter(
                 [*[None] * failing, NotLeaderError("deposed"), *[None] * (count - failing)]
             )
             call()
             assert list(answers) == []
-        prove.side_effect = None
+        verify.side_effect = None
 
 
-def test_a_stored_commit_needs_no_other_proof(client: kafkalite.Store, prove: Mock) -> None:
+def test_a_stored_commit_needs_no_leadership_check(client: kafkalite.Store, verify: Mock) -> None:
     topic = client.topic("t")
     topic.append(b"first", key=b"k")
-    prove.reset_mock()
+    verify.reset_mock()
     topic.append(b"new", key=b"k", expected_key_offset=1)
-    assert not prove.called
+    assert not verify.called
