@@ -173,7 +173,7 @@ class MemberRemoved:
 
 @dataclass(frozen=True, slots=True)
 class NeedsTarget:
-    """The group has no target for its epoch: compute one from `Group.subscriptions`, and `Install` it."""
+    """The group has no target for its epoch: compute one from `GroupStateMachine.subscriptions`, and `Install` it."""
 
     epoch: int
 
