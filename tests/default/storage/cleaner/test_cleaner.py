@@ -556,7 +556,7 @@ def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_st
     assert report.freed_bytes > 0
 
 
-def test_growing_store_is_cleaned_early(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
+def test_store_that_grows_is_cleaned_early(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES)
     topic = store.topic("t", retention_bytes=0)
     for _ in range(20):
