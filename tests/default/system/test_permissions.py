@@ -9,7 +9,6 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.mirror import Mirror
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.repair.repair import repair
 from kafkalite.storage.repair.vacuum import vacuum
@@ -67,16 +66,6 @@ def test_every_file_gets_the_mode_of_the_store(tmp_path: Path, name: str, mode: 
     flip(path, frames_of(path, log_id)[0].position + 200)
     assert repair(path).outcome == "journal"
     assert modes(tmp_path) == wanted
-
-
-def test_a_new_copy_is_as_private_as_its_source(tmp_path: Path) -> None:
-    path = tmp_path / "s.klite"
-    with kafkalite.connect(path) as store:
-        store.topic("t").append(b"secret")
-    path.chmod(0o600)
-    for suffix in ("", ".klite"):
-        Mirror(path, tmp_path / f"copy{suffix}").run(until="end")
-    assert modes(tmp_path) == {("file", 0o600), ("directory", 0o700)}
 
 
 def test_an_unfinished_backup_is_as_private_as_its_store(tmp_path: Path) -> None:

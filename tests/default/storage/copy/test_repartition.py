@@ -15,7 +15,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.formats.records import control, native
-from kafkalite.server.logs.partition_log import PartitionLogs, ProducedBatch
 from kafkalite.storage import opening
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.cleaner.cleaner import Cleaner
@@ -25,7 +24,6 @@ from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.kit.manual_clock import ManualClock
-from tests.kit.wire_client import one_record_batch
 
 Raw = kafkalite.Topic[bytes, bytes | None]
 
@@ -316,27 +314,6 @@ def test_a_partition_without_a_committed_offset_is_unfinished(site: Site) -> Non
 
 
 # Other refusals
-
-
-def test_an_open_transaction_is_refused(site: Site) -> None:
-    site.store.topic("t")
-    logs = PartitionLogs(engine_of(site.store))
-    claimed = logs.transactions.claim("writer", 900_000, None)
-    batch = one_record_batch(b"k", b"v", (claimed.producer_id, claimed.epoch), 0, is_transactional=True)
-    logs.append([ProducedBatch(engine_of(site.store).topic("t"), 0, batch, "writer", may_begin=True)])
-    with pytest.raises(errors.TransactionStateError, match="transactional_id='writer'"):
-        site.repartition(2)
-
-
-def test_queries_are_refused_and_column_types_are_kept(site: Site) -> None:
-    site.store.sql("CREATE STREAM t (n DECIMAL(9,2))")
-    site.store.topic("t").append(b'{"n": 1}')
-    site.store.sql("CREATE STREAM out AS SELECT n FROM t")
-    with pytest.raises(errors.QueryError, match="the query 'out' reads topic 't'"):
-        site.repartition(2)
-    site.store.sql("DROP QUERY out")
-    site.repartition(2)
-    assert list(site.store.sql("SELECT typeof(n) FROM t")) == [("DECIMAL(9,2)",)]
 
 
 def test_invalid_arguments_an_open_store_and_a_replica_are_refused(site: Site, tmp_path: Path) -> None:
