@@ -1,11 +1,11 @@
 """Compaction: keep only the latest record of each key, at its offset.
 
-A log is read twice. The first pass begins where the last compaction ended: `OffsetMap` learns the offset of each key's
-latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
+A log is read twice. The first pass begins where the last compaction ended: `KeyOffsetMap` learns the offset of each
+key's latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
 consecutive batches into one batch, the *copy*. The copy is appended at the journal's end, and replaces the batches that
 it was made of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a
-reader finds either the batches or their copy. Copies are made in log order. So the latest record of each key
-exists wherever the cleaner is stopped.
+reader finds either the batches or their copy. Copies are made in log order. So the latest record of each key exists
+wherever the cleaner is stopped.
 
 tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
@@ -19,7 +19,7 @@ sizes           Batches are joined up to a size that counts their records uncomp
 null keys       Records without a key, from before the topic was compacted, stay.
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
-`OffsetMap` and `compacted` do not use the disk.
+`KeyOffsetMap` and `compacted` do not use the disk.
 
 A copy keeps the maximum timestamp of the batches that it replaces, even if that record is gone, so that the running
 maximums in later rows stay correct. Because of copies, positions in a log do not always increase with its offsets.
@@ -81,7 +81,7 @@ class LogBatch(NamedTuple):
         return batch.columns(self.envelope, self.payload)
 
 
-class OffsetMap:
+class KeyOffsetMap:
     """The offset of each key's latest record. Batches are added in the order of their log."""
 
     def __init__(self) -> None:
@@ -121,7 +121,7 @@ class OffsetMap:
             else:
                 self.aborted.add(base_offset)
 
-    def decide_as(self, known: "OffsetMap") -> None:
+    def decide_as(self, known: "KeyOffsetMap") -> None:
         """Resolve the batches whose markers come after the added batches, using the outcomes in `known`."""
         for producer_id, batches in list(self._undecided.items()):
             self._decide(producer_id, control.ABORT if batches[0][0] in known.aborted else control.COMMIT)
@@ -169,7 +169,7 @@ class RetainedBatch(NamedTuple):
 
 
 def filter_batch(
-    one: LogBatch, latest: OffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
+    one: LogBatch, latest: KeyOffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
 ) -> RetainedBatch:
     """Return the part of a batch that survives compaction."""
     row, envelope, _ = one
@@ -387,13 +387,13 @@ class _Log:
             raise self._unreadable
         return is_full
 
-    def _read(self, limit: int) -> tuple[OffsetMap, int]:
+    def _read(self, limit: int) -> tuple[KeyOffsetMap, int]:
         """Return the latest records of the uncompacted part, up to a maximum offset, and where that part ends.
 
         When memory is full, it keeps reading for the markers of transactions that began before. Otherwise compaction
         would never get past a transaction that is longer than that.
         """
-        latest, end = OffsetMap(), self._clean_end
+        latest, end = KeyOffsetMap(), self._clean_end
         for row in self._rows(self._clean_end):
             is_full = latest.size > KEYS_BYTES
             if row.last_offset >= limit or (is_full and latest.first_undecided() is None):
@@ -413,7 +413,7 @@ class _Log:
         view = published.read(self._engine, self._id, row)
         return LogBatch(row, parse(view), view[HEADER_SIZE:])
 
-    def _retained_batches(self, latest: OffsetMap, end: int) -> Iterator[RetainedBatch]:
+    def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
         with self._engine.reading, self._engine.snapshot() as transaction:
             remembered = index.remembered_batches(transaction, self._id)
         for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):

@@ -19,7 +19,7 @@ from kafkalite.formats.records.conversion import to_v2
 from kafkalite.formats.records.envelope import HEADER_SIZE, MAGIC_V2, TRANSACTIONAL, SealedBatch, parse, seal
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage.cleaner import compaction, published
-from kafkalite.storage.cleaner.compaction import LogBatch, OffsetMap, compacted, filter_batch
+from kafkalite.storage.cleaner.compaction import KeyOffsetMap, LogBatch, compacted, filter_batch
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
@@ -61,13 +61,13 @@ class Log:
 
     def compact(self, now_ms: int = NOW, remembered: Sequence[int] = ()) -> int:
         """Compact all that is decided; returns how many batches were replaced."""
-        latest = OffsetMap()
+        latest = KeyOffsetMap()
         for one in self.read():
             latest.add(one)
         end = latest.first_undecided()
         some = [one for one in self.read() if end is None or one.row.last_offset < end]
         if end is not None:
-            latest = OffsetMap()
+            latest = KeyOffsetMap()
             for one in some:
                 latest.add(one)
         rests = (filter_batch(one, latest, remembered, now_ms, 1000) for one in some)
@@ -146,7 +146,7 @@ def test_transactions_become_plain_records_once_they_are_decided() -> None:
 
 
 def test_the_values_of_an_undecided_transaction_are_not_kept_in_memory() -> None:
-    log, latest = Log(), OffsetMap()
+    log, latest = Log(), KeyOffsetMap()
     for number in range(20):
         log.add(keyed((b"%d" % number, bytes(1_000_000)), producer_id=7, producer_epoch=0, attributes=TRANSACTIONAL))
     tracemalloc.start()
