@@ -24,7 +24,7 @@ class OffsetRun(NamedTuple):
     records: int
 
 
-class OffsetMap:
+class OffsetTranslator:
     """The runs of one partition, in order. The first one starts where the copy starts."""
 
     def __init__(self, runs: Iterable[OffsetRun]) -> None:

@@ -6,7 +6,7 @@ The key is the topic and the partition, `orders/3`. The value is JSON:
      "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
-     "runs": [[0, 0, 1400], …]}       see `OffsetMap`; those of the last transaction may be missing
+     "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
 without a value is a barrier: see `read_settled`.
@@ -23,7 +23,7 @@ from zlib import crc32
 from kafkalite import KafkaTimeoutError, Producer, Store, Topic, TopicPartition
 from kafkalite.errors import CorruptRecordError
 from kafkalite.mirror.destination import is_cluster
-from kafkalite.mirror.offset_map import OffsetMap, OffsetRun
+from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 
 TOPIC: Final = "kafkalite-mirror"
 BARRIER: Final = b"barrier"
@@ -39,7 +39,7 @@ class PartitionProgress:
     """The progress of one partition. `last` is the offset and checksum of its last copied record."""
 
     def __init__(
-        self, source_id: str, next_offset: int, offsets: OffsetMap, last: tuple[int, int] | None = None
+        self, source_id: str, next_offset: int, offsets: OffsetTranslator, last: tuple[int, int] | None = None
     ) -> None:
         self.source_id = source_id
         self.next_offset = next_offset
@@ -50,7 +50,7 @@ class PartitionProgress:
     @classmethod
     def initial(cls, source_id: str, source: int, target: int) -> Self:
         """Return the progress of a partition before its first record: the offsets at which both sides start."""
-        return cls(source_id, source, OffsetMap([OffsetRun(source, target, 0)]))
+        return cls(source_id, source, OffsetTranslator([OffsetRun(source, target, 0)]))
 
     def encode(self) -> bytes:
         """Return the value of the progress record."""
@@ -72,7 +72,7 @@ class PartitionProgress:
         progress = cls(
             str(fields["source"]),
             int(fields["next"]),
-            OffsetMap(runs or [OffsetRun(0, 0, 0)]),
+            OffsetTranslator(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
         )
         progress.topic_ids = list(map(str, fields["topics"]))

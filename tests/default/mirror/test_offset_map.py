@@ -1,13 +1,13 @@
-"""OffsetMap: exact in its runs, and never past the requested offset."""
+"""OffsetTranslator: exact in its runs, and never past the requested offset."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kafkalite.mirror.offset_map import MAX_RUNS, OffsetMap, OffsetRun
+from kafkalite.mirror.offset_map import MAX_RUNS, OffsetRun, OffsetTranslator
 
 
 def test_runs_are_joined_where_both_partitions_continue() -> None:
-    offsets = OffsetMap([OffsetRun(5, 0, 0)])
+    offsets = OffsetTranslator([OffsetRun(5, 0, 0)])
     offsets.add([5, 6, 7], 0)
     offsets.add([8, 10, 11], 3)  # the source has a gap
     offsets.add([12], 7)  # the copy has one
@@ -20,7 +20,7 @@ def test_runs_are_joined_where_both_partitions_continue() -> None:
 
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 2), st.integers(0, 2)), max_size=200))
 def test_find_returns_a_mapped_offset_at_or_before_the_requested_one(steps: list[tuple[int, int, int]]) -> None:
-    offsets = OffsetMap([OffsetRun(0, 0, 0)])
+    offsets = OffsetTranslator([OffsetRun(0, 0, 0)])
     copies: dict[int, int] = {}
     source = target = 0
     for records, gap, other_gap in steps:
