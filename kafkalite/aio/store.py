@@ -30,12 +30,7 @@ from kafkalite.api import store as sync
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.backend import Commit, Writer
-from kafkalite.config import (
-    ConfigMapping,
-    GroupSettings,
-    ProducerSettings,
-    TopicSettings,
-)
+from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, TopicSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import Position, Progress, Raw, Record, Until

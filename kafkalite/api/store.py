@@ -22,20 +22,8 @@ from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.backend import Backend, Reader, RemoteAccess
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
-from kafkalite.config import (
-    ConfigMapping,
-    GroupSettings,
-    ProducerSettings,
-    StoreSettings,
-    TopicSettings,
-)
-from kafkalite.errors import (
-    ConfigError,
-    TopicSettingsError,
-    UnknownTopicError,
-    UnsupportedError,
-    noted_on,
-)
+from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
+from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.local.files import local_engine
 from kafkalite.model import Durability, Position, Raw, Record, Until

@@ -8,12 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite import config
-from kafkalite.errors import (
-    InvalidPartitionsError,
-    InvalidTopicError,
-    TopicSettingsError,
-    UnknownPartitionError,
-)
+from kafkalite.errors import InvalidPartitionsError, InvalidTopicError, TopicSettingsError, UnknownPartitionError
 from kafkalite.model import INTERNAL_TOPICS
 
 MAX_PARTITIONS: Final = 1_000_000

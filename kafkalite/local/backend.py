@@ -13,17 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kafkalite.backend import (
-    Backend,
-    Fetched,
-    Member,
-    MemberConfig,
-    Reader,
-    ShareConfig,
-    ShareMember,
-    Source,
-    Writer,
-)
+from kafkalite.backend import Backend, Fetched, Member, MemberConfig, Reader, ShareConfig, ShareMember, Source, Writer
 from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic

@@ -32,10 +32,7 @@ import msgpack
 
 from kafkalite import config
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import (
-    CorruptRecordError,
-    UnknownTopicError,
-)
+from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import Columns

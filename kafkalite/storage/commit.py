@@ -35,13 +35,7 @@ import lmdb
 from kafkalite import config
 from kafkalite.common.operation import Append, Operation
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import (
-    KafkaliteError,
-    OutcomeUnknownError,
-    RecordTooLargeError,
-    SequenceError,
-    StoreFailedError,
-)
+from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, internal_logs

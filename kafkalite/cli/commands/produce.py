@@ -19,14 +19,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.options import (
-    complete_topic,
-    connect,
-    get_topic,
-    open_store,
-    settings_option,
-    store_or_url_argument,
-)
+from kafkalite.cli.options import complete_topic, connect, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.errors import ClosedError

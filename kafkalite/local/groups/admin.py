@@ -15,10 +15,7 @@ from kafkalite import config
 from kafkalite.common.offsets import check_offset, group_not_found
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import (
-    GroupNotEmptyError,
-    StoreBusyError,
-)
+from kafkalite.errors import GroupNotEmptyError, StoreBusyError
 from kafkalite.formats.codec.group_records import (
     LOCAL_HOST,
     ConsumerGroupMetadata,

@@ -14,10 +14,7 @@ from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
 from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder, header_size
 from kafkalite.common.operation import Append
-from kafkalite.errors import (
-    CorruptRecordError,
-    OffsetOutOfRangeError,
-)
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.local.read import log_reader

@@ -13,13 +13,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicCollection
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
-from kafkalite.errors import (
-    ClosedError,
-    ConfigError,
-    KafkaliteError,
-    KafkaTimeoutError,
-    UnknownTopicError,
-)
+from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
 from kafkalite.log import log
 from kafkalite.remote.failure import client_code, failure, translated
 from kafkalite.system import clock, lifecycle

@@ -20,13 +20,7 @@ from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
 from kafkalite.backend import Fetched, Range, Source, Topics
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import (
-    CorruptRecordError,
-    ForkedError,
-    KafkaliteError,
-    KafkaTimeoutError,
-    OffsetOutOfRangeError,
-)
+from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.remote.failure import client_code, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster

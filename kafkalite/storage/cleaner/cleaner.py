@@ -40,10 +40,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import compaction, published
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
-from kafkalite.storage.cleaner.retention import (
-    apply_retention,
-    cleanable_topics,
-)
+from kafkalite.storage.cleaner.retention import apply_retention, cleanable_topics
 from kafkalite.storage.cleaner.segment_space import delete_rows, free_segments
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index

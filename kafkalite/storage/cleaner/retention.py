@@ -11,10 +11,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import (
-    CorruptRecordError,
-    UnsupportedError,
-)
+from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import parse
 from kafkalite.formats.records.native import Columns
