@@ -33,13 +33,20 @@ from kafkalite.config import MIB
 from kafkalite.errors import (
     GroupNotEmptyError,
     InvalidPartitionsError,
+    InvalidTopicError,
     KafkaliteError,
     QueryError,
     StoreBusyError,
+    StoreFullError,
     TransactionStateError,
     UnsupportedError,
 )
-from kafkalite.formats.codec.group_records import ShareGroupMetadata, ShareGroupStatePartitionMetadata
+from kafkalite.formats.codec.group_records import (
+    ConsumerGroupPartitionMetadata,
+    ShareGroupMetadata,
+    ShareGroupStatePartitionMetadata,
+    TopicMetadata,
+)
 from kafkalite.formats.codec.internal_records import (
     OffsetCommit,
     OffsetCommits,
@@ -54,6 +61,7 @@ from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import sealed_like
+from kafkalite.log import log
 from kafkalite.model import Progress
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -67,7 +75,7 @@ from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.repair import repair
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, disk
 from kafkalite.system.locks import CleanerLock
 
 COMMIT_BYTES: Final = 4 * MIB
@@ -83,6 +91,7 @@ FINISHED: Final = 2, 4
 """The delivery states of a share group's acknowledged and archived records."""
 SQL_TOPIC: Final = "_sql"
 """Has the definitions of queries (`sql.catalog`), and the column types of topics (`formats.tables.declared`)."""
+SCHEMAS_TOPIC: Final = "_schemas"
 
 _Record = tuple[int, int, bytes | None, bytes | None, HeaderTuple]
 """A row of `Columns`: offset, timestamp, key, value and headers."""
@@ -109,6 +118,7 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
         StoreBusyError: A process has the store open.
         StoreNotFoundError: There is no store at `path`.
         UnknownTopicError: The topic does not exist.
+        InvalidTopicError: It is the topic of the schema registry, or of SQL.
         InvalidPartitionsError: `partitions` is invalid, or a scheduled record names a partition that would be removed.
         GroupNotEmptyError: A consumer group or a share group has unfinished records in the topic.
         TransactionStateError: A Kafka client's transaction on the topic is open.
@@ -119,6 +129,8 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
     """
     check_name(topic)
     check_partitions(partitions)
+    if topic in (SQL_TOPIC, SCHEMAS_TOPIC):
+        raise InvalidTopicError(f"topic {topic!r} is kafkalite's own, and must keep one partition: choose another")
     with _exclusive(replacement.locate(path)) as engine:
         old = engine.topic(topic)
         sources = [_Source(engine, old, number) for number in range(old.partition_count)]
@@ -128,9 +140,10 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
         _refuse_scheduled(engine, old, partitions)
         groups = _Groups(engine, old, sources)
         _free_space(engine)  # of an interrupted run
+        _check_space(engine, old)
         try:
             new, fact = _reserve(engine, old, partitions, max(source.end for source in sources) + 1)
-            _copy_records(_Target(engine, new), sources, progress or (lambda *_: None))
+            _copy_records(_Target(engine, old, new), sources, progress or (lambda *_: None))
             _build_key_index(engine, new)
             for rows in _scheduled(engine, old):
                 copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
@@ -164,6 +177,17 @@ def _exclusive(place: Place) -> Iterator[Engine]:
             yield engine
         finally:
             engine.locks.recover.release()
+
+
+def _check_space(engine: Engine, topic: TopicState) -> None:
+    """Refuse a copy that would fill the disk, where even freeing it again could fail."""
+    size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
+    needed = size + 2 * min(size, engine.settings()["segment_bytes"])  # the last segment, and the prepared one
+    if (free := disk.free_bytes(engine.current_location().path)) < needed:
+        raise StoreFullError(
+            f"a copy of topic {topic.name!r} needs about {needed} bytes, and {free} bytes are free: free space, then "
+            "try again"
+        )
 
 
 def _free_space(engine: Engine) -> None:
@@ -320,8 +344,12 @@ class _Batch:
 class _Target:
     """The new partitions, and the records that are not yet committed to them."""
 
-    def __init__(self, engine: Engine, topic: TopicState) -> None:
+    def __init__(self, engine: Engine, old: TopicState, topic: TopicState) -> None:
         self._engine = engine
+        self._name = topic.name
+        counts = {old.partition_count, *map(len, old.earlier_end_offsets)}
+        self._old_partitions = [KeyPartitions(count) for count in counts]
+        """How keys were placed with each earlier partition count. Empty after the warning that one was not."""
         self._log_ids = topic.log_ids
         self._partitions = KeyPartitions(topic.partition_count)
         self._batches: defaultdict[int, list[_Batch]] = defaultdict(list)
@@ -330,6 +358,8 @@ class _Target:
     def add(self, old_partition: int, header: Envelope, records: Iterable[_Record]) -> None:
         for record in records:
             _, timestamp_ms, key, value, headers = record
+            if key is not None and self._old_partitions:
+                self._check_placement(key, old_partition)
             batches = self._batches[old_partition % len(self._log_ids) if key is None else self._partitions[key]]
             if not batches or not batches[-1].accepts(header, timestamp_ms):
                 batches.append(_Batch(header))
@@ -337,6 +367,15 @@ class _Target:
             batches[-1].records.append(record)
             batches[-1].size += size
             self.size += size
+
+    def _check_placement(self, key: bytes, partition: int) -> None:
+        if all(partitions[key] != partition for partitions in self._old_partitions):
+            self._old_partitions.clear()
+            log().warning(
+                "key %r of topic %r was in partition %d, which is not the one that murmur2 chooses. Keys are now "
+                "placed by murmur2: to keep their order, producers must do the same (partitioner=murmur2_random in "
+                "librdkafka)", key[:100], self._name, partition,
+            )  # fmt: skip
 
     def commit(self) -> None:
         appends = [
@@ -446,11 +485,22 @@ class _Groups:
                     create_timestamp_ms=now_ms, write_timestamp_ms=now_ms,
                 )  # fmt: skip
                 records[SHARE_LOG].append((state.key(), state.value()))
-        records[OFFSETS_LOG] += self._unassign(snapshot)
+        records[OFFSETS_LOG] += [*self._resubscribe(snapshot, new), *self._unassign(snapshot)]
         for key in snapshot.locked_share_partitions(b""):  # of members that were killed
             if self._topic.topic_id in key:
                 snapshot.set_share_locks(key, None)
         return [Append(log_id, internal_logs.batch_of(some)) for log_id in records for some in _chunks(records[log_id])]
+
+    def _resubscribe(self, snapshot: Snapshot, new: TopicState) -> Iterator[KeyedRecord]:
+        """Yield the records by which consumer groups know the new topic, and so recognize partitions added later."""
+        replaced = TopicMetadata(topic_id=new.topic_id, topic=new.name, partition_count=new.partition_count)
+        for key, value in snapshot.states(OFFSETS_LOG, ConsumerGroupPartitionMetadata.KIND.to_bytes(2)):
+            found = decode(OFFSETS_LOG, key, value)
+            if isinstance(found, ConsumerGroupPartitionMetadata):
+                kept = [one for one in found.topics if one.topic_id != self._topic.topic_id]
+                if len(kept) < len(found.topics):
+                    found.topics = [*kept, replaced]
+                    yield key, found.value()
 
     def _unassign(self, snapshot: Snapshot) -> Iterator[KeyedRecord]:
         """Yield the records that remove the old topic from those that share groups were assigned."""

@@ -2,6 +2,7 @@
 
 import random
 import tarfile
+import zlib
 from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
@@ -20,7 +21,7 @@ from kafkalite.storage.cleaner import published
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.copy import repartition as repartitioning
 from kafkalite.storage.index import index
-from kafkalite.system import clock
+from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.default.local.read.test_log_reader_isolation import Wire
 from tests.kit.manual_clock import ManualClock
@@ -280,6 +281,51 @@ def test_a_group_must_catch_up_and_then_stays_caught_up(site: Site, kind: str) -
         assert (group.lag, len(group.partitions)) == (0, partitions)
         fill(topic, 10, first)
         assert consume() == [*range(first, first + 10)]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_group_reads_partitions_that_are_added_afterward_from_their_start(site: Site, partitions: int) -> None:
+    def consume() -> list[bytes | None]:
+        with site.store.consumer_group("g", "t", auto_offset_reset="latest") as group:
+            return [record.value for record in group.records(until="end")]
+
+    site.store.topic("t", partitions=3).append(b"old")
+    assert consume() == []
+    topic = site.repartition(partitions)
+    topic.alter(partitions=5)
+    topic.append(b"new", partition=4)
+    assert consume() == [b"new"]
+
+
+@pytest.mark.parametrize("is_misplaced", [False, True])
+def test_keys_from_another_partitioner_get_a_warning(
+    site: Site, caplog: pytest.LogCaptureFixture, is_misplaced: bool
+) -> None:
+    topic = site.store.topic("t", partitions=2)
+    fill(topic, 30)
+    topic.alter(partitions=3)
+    for key in (b"a", b"b", b"c", b"d"):
+        topic.append(b"0", key=key, partition=zlib.crc32(key) % 3 if is_misplaced else None)
+    site.repartition(4)
+    assert ("murmur2_random" in caplog.text) == is_misplaced
+
+
+def test_a_copy_that_cannot_fit_is_refused_before_it_starts(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.store.topic("t").append_many([random.Random(n).randbytes(500_000) for n in range(8)], keys=[b"k"] * 8)
+    copied: list[object] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "free_bytes", lambda _: 3_000_000)
+        with pytest.raises(errors.StoreFullError, match="3000000 bytes are free"):
+            site.repartition(2, progress=lambda *counts: copied.append(counts))
+    assert copied == []
+
+
+@pytest.mark.parametrize("name", ["_schemas", "_sql"])
+def test_the_topics_of_the_registry_and_of_sql_are_refused(site: Site, name: str) -> None:
+    site.store.topic(name)
+    site.store.close()
+    with pytest.raises(errors.InvalidTopicError, match="one partition"):
+        kafkalite.repartition(site.path, name, 2)
 
 
 def test_a_share_group_with_a_waiting_retry_is_refused(site: Site) -> None:
