@@ -471,7 +471,10 @@ class ShareMember(Protocol):
 
 
 def idempotent(method: T) -> T:
-    """Mark a method that a client may send to a server again if the response was lost."""
+    """Mark a method that a client may send again if the response was lost.
+
+    A change of existing state does not qualify: its first request could arrive last, and undo a later change.
+    """
     vars(method)["is_idempotent"] = True
     return method
 
@@ -584,7 +587,6 @@ class Admin(Protocol):
     def remote_access(self) -> RemoteAccess | None:
         """Return None for a local store, whose engine has the users and ACLs. Apache Kafka refuses this."""
 
-    @idempotent
     def alter(self, settings: Mapping[str, Any]) -> None: ...
     @idempotent
     def flush(self, timeout: float | None) -> None: ...
@@ -607,7 +609,6 @@ class Admin(Protocol):
     def acls(self) -> list[Acl]: ...
     def add_acls(self, acls: Sequence[Acl]) -> None: ...
     def delete_acls(self, acls: Sequence[Acl]) -> None: ...
-    @idempotent
     def clear_acls(self) -> None: ...
 
 

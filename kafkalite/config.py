@@ -531,7 +531,7 @@ def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | Non
     checked: dict[str, Any] = {}
     for name, value in settings.items():
         checked[name] = _keyword_row(rows, name, scope).check(value)
-    for dotted, value in (config or {}).items():
+    for dotted, value in _config_items(config):
         name = dotted.replace(".", "_")
         if name in checked:
             raise ConfigError(f"{dotted!r} is given twice, as {name}= and in config=: remove one")
@@ -545,7 +545,7 @@ def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None)
     changes: dict[str, Any] = {}
     for name in settings:
         _keyword_row(rows, name, "group_config")
-    for shown, value in [*settings.items(), *(config or {}).items()]:
+    for shown, value in [*settings.items(), *_config_items(config)]:
         row = _row(rows, shown.replace(".", "_"), "group_config", shown)
         if row.name in changes:
             raise ConfigError(f"{shown!r} is given twice: remove one")
@@ -671,6 +671,12 @@ def check_assignor(strategy: object) -> None:
         near = get_close_matches(strategy.lower().replace("_", "-"), ASSIGNORS, n=1)
         hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(ASSIGNORS)}, or a function of your own"
         raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
+
+
+def _config_items(config: Any) -> list[tuple[str, Any]]:
+    if config is not None and not (isinstance(config, Mapping) and all(isinstance(name, str) for name in config)):
+        raise ConfigError("config= is not valid: pass a mapping of names to values, such as {'linger.ms': 5}")
+    return list((config or {}).items())
 
 
 def _keyword_row(rows: Mapping[str, Setting], name: str, scope: Scope) -> Setting:

@@ -1,8 +1,7 @@
 """Admin: the administrative calls of a store, for asyncio. Each runs in a thread."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_thread
 from kafkalite.api import admin as sync
 from kafkalite.system.loop.threads import MAINTENANCE
@@ -22,12 +21,16 @@ class Admin:
     Canceling a task does not stop a call that it has started.
     """
 
-    def __init__(self, context: Context) -> None:
-        self._context = context
-        self._sync = context.store.admin
+    def __init__(self, store: "Store") -> None:
+        self._store = store
+        self._context = store._context
+        self._sync = store._sync.admin
 
     def __repr__(self) -> str:
         return f"<aio.Admin of {self._context.backend.location!r}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (self._store, "admin")
 
     def _checked_sync(self) -> sync.Admin:
         self._context.check_open()

@@ -83,7 +83,7 @@ class Store:
     @property
     def admin(self) -> Admin:
         """The administration of this store: users, ACLs, groups, brokers and statistics."""
-        return Admin(self._context)
+        return Admin(self)
 
     def __repr__(self) -> str:
         return f"<aio.Store {self.location!r}{', closed' if self._context.is_closed else ''}>"

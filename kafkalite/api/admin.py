@@ -117,7 +117,7 @@ class Admin:
         self._backend.admin.add_acls(_checked_acls(acls))
 
     def delete_acls(self, *acls: Acl) -> None:
-        """Delete ACLs. The change is atomic, except on Apache Kafka.
+        """Delete ACLs. The change is atomic, except on Apache Kafka, and for more than 1,000 over `kafka://`.
 
         Deleting the last ACL leaves authorization enabled, so clients are denied everything. Use `clear_acls` to
         disable it.

@@ -729,7 +729,7 @@ class ConsumerGroup(Generic[K, V]):
         workers: int = 1,
         concurrency: int = 1,
         lifespan: Callable[[], object] | None = None,
-        retries: int = 4,
+        retries: int | None = None,
         backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
         on_error: Literal["raise", "skip", "dead_letter"] | None = None,
@@ -753,7 +753,8 @@ class ConsumerGroup(Generic[K, V]):
             lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
                 function that returns a context manager. It may be asynchronous if the handler is. What it yields,
                 unless that is `None`, is the handler's second argument.
-            retries: How many times to retry a record after the handler raises. Only its own partition waits.
+            retries: How many times to retry a record after the handler raises. `None` means 4. Only its own
+                partition waits.
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
                 about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed

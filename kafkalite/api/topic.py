@@ -124,6 +124,7 @@ class Topic(Generic[K, V]):
             InvalidPartitionsError: `partitions` is not greater than the current count.
             ConfigError: Nothing was passed, or a setting is invalid.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
+            OutcomeUnknownError: A server's response was lost. Check `settings` before you repeat the call.
         """
         self._handle.check_writable()
         if partitions is not None:

@@ -26,22 +26,27 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.fields import Struct
 from kafkalite.formats.codec.message import decode, encode
 from kafkalite.protocol.api import Api
+from kafkalite.protocol.apis.admin import ADMIN
 from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.protocol.apis.commit import COMMIT, CommitRequest
 from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.protocol.apis.lookup import LOOKUP
 from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest
 from kafkalite.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
 from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.protocol.apis.share import SHARE
 from kafkalite.protocol.extension import error_of
 from kafkalite.protocol.request_header import RequestHeader
 from kafkalite.remote import sasl
 from kafkalite.system import clock, disk, network
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import is_readable
+from kafkalite.version import __version__
 
 Address = tuple[str, int]
 
+EXTENSIONS: Final = (COMMIT, LOOKUP, ADMIN, SHARE)
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call may take: Kafka's `default.api.timeout.ms`."""
 MIN_TIMEOUT: Final = 1.0
@@ -196,7 +201,7 @@ class ClusterConnection:
             is_in_doubt = False
             with retries, self.link(retries.deadline) as link:
                 is_in_doubt = not is_idempotent
-                response = link.call(api, request, retries.deadline, silence=silence)
+                response = link.call(api, request, retries.deadline, api.last, silence)
                 is_in_doubt = False
                 failure = None if response.failure is None else error_of(response.failure)
                 if isinstance(failure, NotLeaderError):
@@ -307,8 +312,14 @@ class ClusterConnection:
                 link.close()
                 link = self._open(leader, deadline)
             versions = link.call(API_VERSIONS, ApiVersionsRequest(), deadline, silence=SETUP_TIMEOUT)
-            if not any(one.api_key == COMMIT.key for one in versions.api_keys):
+            offered = {one.api_key: range(one.min_version, one.max_version + 1) for one in versions.api_keys}
+            if COMMIT.key not in offered:
                 raise UnsupportedError(f"{self.bootstrap} is not a kafkalite server, which this operation requires")
+            if any(api.last not in offered.get(api.key, ()) for api in EXTENSIONS):
+                raise UnsupportedError(
+                    f"{self.bootstrap} runs another version of kafkalite, whose extension APIs this client "
+                    f"({__version__}) cannot use: install the same version on both"
+                )
             found = link.call(COMMIT, CommitRequest(commits=()), deadline)
             if found.failure is not None:
                 raise error_of(found.failure)

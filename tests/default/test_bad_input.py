@@ -46,6 +46,13 @@ TYPOS = {
 
 
 @pytest.mark.parametrize("scope", SCOPES)
+def test_config_must_be_a_mapping_of_names(store: Store, scope: str) -> None:
+    for given in ("x", {1: 1}):
+        with pytest.raises(ConfigError, match="config= is not valid"):
+            SCOPES[scope](store, config=given)
+
+
+@pytest.mark.parametrize("scope", SCOPES)
 def test_unknown_setting_gets_a_suggestion_in_both_forms(store: Store, scope: str) -> None:
     wrong, right = TYPOS[scope]
     for given, shown in (({wrong: 1}, wrong), ({"config": {wrong.replace("_", "."): 1}}, wrong.replace("_", "."))):

@@ -132,6 +132,8 @@ LIMITS = (
           "kafkalite.server.limits:MAX_ENTRIES", "", "the same"),
     Limit("filters per listing, and protocols per group member", "kafkalite.server.limits:MAX_FILTERS", "",
           "the same"),
+    Limit("items per argument of an administrative call over `kafka://`", "kafkalite.protocol.apis.admin:MAX_ITEMS", "",
+          "`UnsupportedError`"),
     Limit("size of a request other than Produce", "kafkalite.server.limits:MAX_REQUEST_BYTES", "bytes", "the same"),
     Limit("size of a request that joins a group", "kafkalite.server.limits:MAX_JOIN_BYTES", "bytes", "the same"),
     Limit("requests from a peer before authentication", "kafkalite.server.connection:MAX_LOGIN_REQUESTS", "",

@@ -163,7 +163,7 @@ def run(
     handler: Handler,
     *,
     workers: int = 1,
-    retries: int = 4,
+    retries: int | None = None,
     on_error: Literal["raise", "skip", "dead_letter"] | None = None,
     dead_letter: "str | Topic[Any, Any] | None" = None,
     watch: Callable[[PoolStatus], object] | None = None,
@@ -172,7 +172,7 @@ def run(
 ) -> PoolStatus:
     """Implement `ConsumerGroup.run`. This thread calls `watch` periodically."""
     check_count("workers", workers, MAX_WORKERS)
-    attempts = _attempts(retries)
+    attempts = _attempts(4 if retries is None else retries)
     _refuse_entered(group, is_entered=group._member is not None)
     if not group.settings["enable_auto_commit"]:
         raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")

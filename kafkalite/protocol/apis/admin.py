@@ -30,4 +30,4 @@ class AdminResponse(Struct):
     result: Bytes = b""
 
 
-ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=0, last=0, flexible=0)
+ADMIN = Api(FIRST_KEY + 3, AdminRequest, AdminResponse, first=1, last=1, flexible=0)

@@ -36,6 +36,8 @@ RESOURCE_TYPES: Final = {
 
 MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
 """Returns the metadata of a group's committed offsets."""
+MAX_ACL_FILTERS: Final = 1000
+"""A kafkalite server refuses a request with more."""
 
 
 class KafkaAdmin:
@@ -222,7 +224,8 @@ class KafkaAdmin:
     def delete_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
             wanted = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
-            self._cluster.request("deleting ACLs", "delete_acls", wanted)
+            for first in range(0, len(wanted), MAX_ACL_FILTERS):
+                self._cluster.request("deleting ACLs", "delete_acls", wanted[first : first + MAX_ACL_FILTERS])
             self._cluster.await_change(lambda: set(acls).isdisjoint(self.acls()), "the ACLs")
 
     def clear_acls(self) -> None:

@@ -77,16 +77,15 @@ def call(
     keywords: Mapping[str, Any] | None = None,
     timeout: float | None = DEFAULT_TIMEOUT,
     silence: float | None = None,
-    is_idempotent: bool = False,
 ) -> R:
     """Call a method of the backend protocols on the leader. A topic that it returns or changes is updated in place.
 
-    Unless the method is marked `idempotent`, or this call is, a lost response raises `OutcomeUnknownError`. `silence`
+    Unless the method is marked `idempotent`, a lost response raises `OutcomeUnknownError`. `silence`
     is how long the server may take to respond, in seconds.
     """
     signature = signature_of(method)
     request = AdminRequest(method=signature.name, arguments=signature.encode_arguments(arguments, keywords or {}))
-    is_idempotent = is_idempotent or hasattr(method, "is_idempotent")
+    is_idempotent = hasattr(method, "is_idempotent")
     silence = silence or (SILENCE_TIMEOUT if is_idempotent else DEFAULT_TIMEOUT)
     response = connection.call(ADMIN, request, timeout, is_idempotent=is_idempotent, silence=silence)
     result = signature.decode_result(response.result)

@@ -75,7 +75,7 @@ class ServerTopics:
             self.current(topic)  # fails in time if the server is down
             alter(timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS)
         else:
-            alter(is_idempotent=partitions is None)
+            alter()
 
     def delete(self, name: str) -> None:
         self._kafka.delete(name)

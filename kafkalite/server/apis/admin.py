@@ -1,4 +1,4 @@
-"""Admin, version 0: calls a method of the backend protocols on the leader.
+"""Admin, version 1: calls a method of the backend protocols on the leader.
 
 Only the methods in `METHODS` can be called. Each needs the permissions of the closest Kafka API. Decoding checks only
 the types and sizes of arguments, so a handler validates their values, usually by calling the store's public method.
@@ -252,7 +252,7 @@ METHODS: Final[Mapping[str, Method]] = {signature_of(one.declaration).name: one 
 ENDPOINT = Endpoint(
     ADMIN,
     admin,
-    versions=(0, 0),
+    versions=(1, 1),
     permissions={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
     limits=Limits(MAINTENANCE, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
     quota=CONSUMER,

@@ -404,7 +404,8 @@ async def test_stores_and_topics_pickle(path: Path) -> None:
     async with aio.connect(path) as store:
         topic = await store.topic("t", value=int)
         await topic.append(5)
-        copy, its_topic = pickle.loads(pickle.dumps((store, topic)))
+        copy, its_topic, admin = pickle.loads(pickle.dumps((store, topic, store.admin)))
+        assert await admin.users() == []
         assert await values(its_topic) == [5]
         await its_topic.append(6)
         assert await values(topic) == [5, 6]

@@ -414,6 +414,36 @@ def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnectio
                 assert one not in malformed or isinstance(error, InvalidRequestError)  # noqa: PT017
 
 
+def test_a_change_is_never_sent_twice(
+    connection: ClusterConnection, topic: TopicState, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first request could arrive last, and undo a later change."""
+    topics, admin = ServerTopics(connection, Mock()), ServerAdmin(connection, Mock())
+    changes = [lambda: topics.alter(topic, {"retention_ms": 1}, None), lambda: admin.alter({"flush_interval_ms": 7})]
+    call, sent = connection_module.BrokerLink.call, set[str]()
+
+    def lose_the_first_response(link: Any, api: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+        response = call(link, api, request, *args, **kwargs)
+        if api is ADMIN and request.method not in sent:
+            sent.add(request.method)
+            raise ConnectionError("lost")
+        return response
+
+    monkeypatch.setattr(connection_module.BrokerLink, "call", lose_the_first_response)
+    assert topics.names() == ["t"]
+    for change in (*changes, admin.clear_acls):
+        with pytest.raises(OutcomeUnknownError):
+            change()
+
+
+def test_a_server_with_other_versions_of_an_extension_is_refused(
+    connection: ClusterConnection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection_module, "EXTENSIONS", [SimpleNamespace(key=ADMIN.key, last=ADMIN.last + 1)])
+    with pytest.raises(UnsupportedError, match="another version of kafkalite"):
+        extensions.call(connection, Topics.names)
+
+
 def test_too_many_items_are_refused_by_the_client(connection: ClusterConnection) -> None:
     offsets = {TopicPartition("t" * 249, number): 2**62 for number in range(MAX_ITEMS)}
     with pytest.raises(UnknownTopicError):

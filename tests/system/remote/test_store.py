@@ -68,3 +68,13 @@ def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
     assert (done.stdout, done.returncode) == ("0\n", 0), done.stderr
     assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]
+
+
+@pytest.mark.full
+def test_more_acls_are_deleted_than_one_request_may_name() -> None:
+    acls = [kafkalite.Acl("User:alice", "READ", "TOPIC", f"t{number}") for number in range(1001)]
+    with kafkalite.connect(":memory:") as store, kafkalite.serve(store, port=0) as server:
+        store.admin.add_acls(*acls, kafkalite.Acl("User:ANONYMOUS", "ALL", "CLUSTER", "kafka-cluster"))
+        with kafkalite.connect(f"kafka://{server.host}:{server.port}") as remote:
+            remote.admin.delete_acls(*acls)
+        assert len(store.admin.acls()) == 1
