@@ -602,7 +602,7 @@ class Store:
         Raises:
             ConfigError: No setting was passed, or one is invalid.
             UnsupportedError: The store is an Apache Kafka cluster.
-            OutcomeUnknownError: A server's response was lost. Check `settings` before you repeat the call.
+            OutcomeUnknownError: A server's response was lost. The change may have been made, or may be made later.
         """
         self._handle.check_writable()
         found = given_store_settings(durability, settings, config)

@@ -124,7 +124,7 @@ class Topic(Generic[K, V]):
             InvalidPartitionsError: `partitions` is not greater than the current count.
             ConfigError: Nothing was passed, or a setting is invalid.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
-            OutcomeUnknownError: A server's response was lost. Check `settings` before you repeat the call.
+            OutcomeUnknownError: A server's response was lost. The change may have been made, or may be made later.
         """
         self._handle.check_writable()
         if partitions is not None:

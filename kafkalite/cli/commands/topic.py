@@ -7,6 +7,7 @@ from itertools import islice
 from typing import Any, Final
 
 import rich_click as click
+from rich.console import Console
 
 import kafkalite
 from kafkalite.cli import counts, output
@@ -242,10 +243,14 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
     Copies the records by key, which needs as much disk space as the topic. Records get new offsets. Groups must have
     caught up, and continue with the next new record. If the command is interrupted, the store has either the old topic
     or the new one.
+
+    Keys are placed by murmur2. Producers on librdkafka need partitioner=murmur2_random to keep their order.
     """
+    from kafkalite.cli.service import showing_log  # noqa: PLC0415  (slow to import)
 
     def one(name: str) -> str:
-        with progress_callback(f"repartitioning {name}", "items") as on_progress:
+        log = showing_log(Console(stderr=True), "WARNING")
+        with log, progress_callback(f"repartitioning {name}", "items") as on_progress:
             kafkalite.repartition(store, name, partitions, progress=on_progress)
         return output.plural(partitions, "partition")
 

@@ -183,6 +183,8 @@ def _check_space(engine: Engine, topic: TopicState) -> None:
     """Refuse a copy that would fill the disk, where even freeing it again could fail."""
     size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
     needed = size + 2 * min(size, engine.settings()["segment_bytes"])  # the last segment, and the prepared one
+    if topic.settings["key_index"]:  # its rows are copied too, into pages that are half full
+        needed += 3 * disk.used_bytes(engine.current_location().index)
     if (free := disk.free_bytes(engine.current_location().path)) < needed:
         raise StoreFullError(
             f"a copy of topic {topic.name!r} needs about {needed} bytes, and {free} bytes are free: free space, then "

@@ -169,6 +169,13 @@ def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Pa
     assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"
 
 
+def test_repartition_warns_about_keys_from_another_partitioner(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        for partition in (0, 1):
+            store.topic("t", partitions=2).append(b"x", key=b"k", partition=partition)
+    assert "murmur2_random" in run("topic", "repartition", path, "t", "--partitions", 4).stderr
+
+
 def test_repartition_keeps_a_key_together(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"%d" % number for number in range(20)], keys=[b"a", b"b"] * 10)

@@ -320,6 +320,14 @@ def test_a_copy_that_cannot_fit_is_refused_before_it_starts(site: Site, monkeypa
     assert copied == []
 
 
+def test_the_space_for_a_copy_includes_its_key_index(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    keys = [b"%0100d" % number for number in range(10_000)]
+    site.store.topic("t", key_index=True, compression_type="zstd").append_many([b""] * len(keys), keys=keys)
+    monkeypatch.setattr(disk, "free_bytes", lambda _: 1_000_000)  # about the size of the keys
+    with pytest.raises(errors.StoreFullError, match="bytes are free"):
+        site.repartition(2)
+
+
 @pytest.mark.parametrize("name", ["_schemas", "_sql"])
 def test_the_topics_of_the_registry_and_of_sql_are_refused(site: Site, name: str) -> None:
     site.store.topic(name)
