@@ -124,7 +124,7 @@ class StoreMachine(RuleBasedStateMachine):
         if expected is not None:
             columns["expected_end_offset"] = max(0, len(log) + expected)
         values = [row[0] for row in many]
-        if many and expected is not None and columns["expected_end_offset"] != len(log):
+        if expected is not None and columns["expected_end_offset"] != len(log):
             with pytest.raises(OffsetConflictError):
                 topic.append_many(values, **columns)
             return

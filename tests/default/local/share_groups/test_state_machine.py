@@ -112,7 +112,9 @@ class Script:
                 return f"{name} after {output.delivery_count}"
             case Postponed():
                 return f"{name} after {output.delivery_count}, for {output.delay_ms}"
-            case Refused() | Freed():
+            case Refused():
+                return f"{name}: {output.type}"
+            case Freed():
                 return f"{name}: {output.cause}"
 
     def shown(self) -> list[str]:
