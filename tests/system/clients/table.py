@@ -56,7 +56,8 @@ def _python(name: str) -> dict[str, str]:
     return _program(f"{sys.executable} {PROGRAMS / name}.py")
 
 
-_JVM: Final = "java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp {jars}/*"
+_LOGGING: Final = f"-Dlog4j2.configurationFile={PROGRAMS / 'log4j2.properties'}"
+_JVM: Final = f"java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 {_LOGGING} -cp {{jars}}/*"
 _JAVA: Final = f"{_JVM} org.apache.kafka.tools."
 _SERVER: Final = "--bootstrap-server {bootstrap}"
 _TOPIC: Final = f"{_SERVER} --topic {{topic}}"
