@@ -27,7 +27,7 @@ from rich.text import Text
 from kafkalite import KafkaliteError, __version__
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
-from kafkalite.system import log_lines, streams
+from kafkalite.system import background, log_lines, streams
 
 FAILED = 1
 INTERRUPTED = 130
@@ -102,6 +102,8 @@ class RootCommand(LazyGroup):
                 raise
             ctx.exit(error.exit_code)
         except Exception as error:
+            if background.hidden_interrupt(error):
+                ctx.exit(INTERRUPTED)
             if isinstance(error, Exit) or not log_lines.write_json(logging.CRITICAL, repr(error), error):
                 raise
             ctx.exit(FAILED)

@@ -33,6 +33,15 @@ _Task = tuple[float, int, Callable[[], object]]
 """The due time, a sequence number, and the function to call."""
 
 
+def hidden_interrupt(error: Exception) -> BaseException | None:
+    """Return the Ctrl-C that caused `error`, if any.
+
+    If it arrives as a wait of `threading` ends, for example in `Thread.start`, the wait fails to release its lock.
+    """
+    is_hidden = "release unlocked lock" in str(error) and isinstance(error.__context__, KeyboardInterrupt)
+    return error.__context__ if is_hidden else None
+
+
 class BackgroundThread:
     """Runs tasks in the order in which they are due."""
 
@@ -70,6 +79,8 @@ class BackgroundThread:
         try:
             self._thread = self._starting = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
             thread.start()
+        except RuntimeError as error:
+            raise (hidden_interrupt(error) or error) from None
         finally:
             self._starting = None
 

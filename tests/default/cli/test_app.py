@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import threading
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -64,6 +65,14 @@ def test_operating_error_is_one_line_and_status_1(error: Exception, line: str) -
 
 def test_ctrl_c_is_status_130_without_output() -> None:
     result = run(raising(KeyboardInterrupt()))
+    assert (result.exit_code, result.output) == (130, "")
+
+
+def test_ctrl_c_inside_a_wait_of_threading_is_status_130(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For example while a progress bar starts its thread."""
+    event = threading.Event()
+    monkeypatch.setattr(event._cond, "_acquire_restore", lambda _: raising(KeyboardInterrupt())())  # type: ignore[attr-defined]
+    result = run(lambda: event.wait(0))
     assert (result.exit_code, result.output) == (130, "")
 
 

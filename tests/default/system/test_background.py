@@ -103,3 +103,21 @@ def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: py
     tasks.after(0, int)
     assert done.wait(PATIENCE)
     assert len(made) == 1
+
+
+def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(_state: object) -> None:
+        raise KeyboardInterrupt
+
+    def start(_thread: threading.Thread) -> None:
+        started = threading.Event()
+        monkeypatch.setattr(started._cond, "_acquire_restore", interrupt)  # type: ignore[attr-defined]
+        started.wait(0)
+
+    tasks, done = BackgroundThread(), threading.Event()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start)
+        with pytest.raises(KeyboardInterrupt):
+            tasks.after(0, done.set)
+    assert tasks.finish(PATIENCE)
+    assert done.is_set()
