@@ -19,7 +19,7 @@ import sys
 import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` with one that is not thread-safe
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from kafkalite.log import log
 from kafkalite.system import clock, disk, greenlets
@@ -29,6 +29,7 @@ HANDOVER_SECONDS: Final = 0.001
 MAX_WAIT_SECONDS: Final = 3600.0
 """Longer delays are split into several waits, because the system rejects very long timeouts."""
 
+T = TypeVar("T")
 _Task = tuple[float, int, Callable[[], object]]
 """The due time, a sequence number, and the function to call."""
 
@@ -40,6 +41,16 @@ def hidden_interrupt(error: Exception) -> BaseException | None:
     """
     is_hidden = "release unlocked lock" in str(error) and isinstance(error.__context__, KeyboardInterrupt)
     return error.__context__ if is_hidden else None
+
+
+def _interruptible(wait: Callable[[], T]) -> T:
+    """Return `wait()`. Ctrl-C is raised as `KeyboardInterrupt`, even if `threading` hides it."""
+    try:
+        return wait()
+    except RuntimeError as error:
+        if interrupt := hidden_interrupt(error):
+            raise interrupt from None
+        raise
 
 
 class BackgroundThread:
@@ -78,9 +89,7 @@ class BackgroundThread:
             return
         try:
             self._thread = self._starting = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
-            thread.start()
-        except RuntimeError as error:
-            raise (hidden_interrupt(error) or error) from None
+            _interruptible(thread.start)
         finally:
             self._starting = None
 
@@ -93,7 +102,7 @@ class BackgroundThread:
             return True
         done = threading.Event()
         self.after(0, done.set)
-        return done.wait(timeout)
+        return _interruptible(lambda: done.wait(timeout))
 
     def _run(self, worker: greenlets.GreenletWorker | None = None) -> None:
         tasks: list[_Task] = []

@@ -105,10 +105,12 @@ def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: py
     assert len(made) == 1
 
 
-def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(_state: object) -> None:
-        raise KeyboardInterrupt
+def interrupt(_state: object) -> None:
+    """Ctrl-C, just before a wait of `threading` takes its lock again."""
+    raise KeyboardInterrupt
 
+
+def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
     def start(_thread: threading.Thread) -> None:
         started = threading.Event()
         monkeypatch.setattr(started._cond, "_acquire_restore", interrupt)  # type: ignore[attr-defined]
@@ -121,3 +123,15 @@ def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.Mo
             tasks.after(0, done.set)
     assert tasks.finish(PATIENCE)
     assert done.is_set()
+
+
+def test_ctrl_c_while_waiting_for_tasks_is_raised_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
+    tasks, proceed, interrupted = BackgroundThread(), threading.Event(), threading.Event()
+    tasks.after(0, partial(proceed.wait, PATIENCE))
+    monkeypatch.setattr(interrupted._cond, "_acquire_restore", interrupt)  # type: ignore[attr-defined]
+    with monkeypatch.context() as patch:
+        patch.setattr(threading, "Event", lambda: interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            tasks.finish(0)
+    proceed.set()
+    assert tasks.finish(PATIENCE)
