@@ -4,6 +4,7 @@
 """
 
 import re
+import weakref
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -12,6 +13,8 @@ from kafkalite.errors import InvalidPartitionsError, InvalidTopicError, TopicSet
 from kafkalite.model import INTERNAL_TOPICS
 
 MAX_PARTITIONS: Final = 1_000_000
+MAX_CACHED_TOPICS: Final = 4096
+"""The number of topics that a process remembers although nothing uses them."""
 _APPEND_RULES: Final = frozenset(name for name, row in config.SETTINGS["topic"].items() if row.is_append_rule)
 _DEFAULTS: Final = config.defaults("topic")
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
@@ -44,8 +47,8 @@ class TopicState:
     """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
-        "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents", "has_append_rules",
-        "is_compacted", "is_unchosen", "log_ids", "name", "overrides", "settings", "topic_id",
+        "__weakref__", "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents",
+        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "name", "overrides", "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -104,6 +107,41 @@ class TopicState:
                 f"topic {self.name!r} has no partition {partition!r}: use 0 to {len(self.log_ids) - 1}"
             )
         return self.log_ids[partition]
+
+
+_COPIED: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
+
+
+class TopicStates:
+    """The one state of each topic that is in use: a producer keeps the order of records by this object.
+
+    The references have no callbacks, in which Python would ignore a Ctrl-C.
+    """
+
+    def __init__(self) -> None:
+        self._states: dict[str, weakref.ref[TopicState]] = {}
+        self._prune_at = 0
+
+    def get(self, name: str) -> TopicState | None:
+        """Return the state that was last kept under this name, if it is still in use."""
+        reference = self._states.get(name)
+        return None if reference is None else reference()
+
+    def keep(self, found: TopicState) -> TopicState:
+        """Update the known state of a topic that was just looked up, and return that."""
+        known = self.get(found.name)
+        if known is not None and known.topic_id == found.topic_id:
+            for name in _COPIED:
+                setattr(known, name, getattr(found, name))
+            known.epoch = found.epoch  # last: other threads trust a state that has the current epoch
+            return known
+        if len(self._states) >= self._prune_at:
+            for name in self._states.copy():
+                if self.get(name) is None:
+                    self._states.pop(name, None)
+            self._prune_at = 2 * len(self._states) + 16
+        self._states[found.name] = weakref.ref(found)
+        return found
 
 
 def _log_ids(extents: Sequence[Sequence[int]]) -> Sequence[int]:

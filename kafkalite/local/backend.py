@@ -319,9 +319,9 @@ class LocalAdmin:
         add_acls(self._engine, acls)
 
     def delete_acls(self, acls: Sequence[Acl]) -> None:
-        from kafkalite.storage.access.acls import delete_acls
+        from kafkalite.storage.access.acls import delete_listed_acls
 
-        delete_acls(self._engine, frozenset(acls).__contains__)
+        delete_listed_acls(self._engine, acls)
 
     def clear_acls(self) -> None:
         from kafkalite.storage.access.acls import clear_acls

@@ -145,19 +145,6 @@ def topic_names(transaction: lmdb.Transaction) -> list[str]:
     return [key[1:].decode() for key, _ in index.rows(transaction, index.TOPICS)]
 
 
-def partition_counts(transaction: lmdb.Transaction) -> dict[str, int]:
-    """Return the number of partitions of each topic."""
-    counts = {}
-    for key, value in index.rows(transaction, index.TOPICS):
-        extents = msgpack.unpackb(value)["logs"]
-        counts[key[1:].decode()] = extents[0][1] if len(extents) == 1 else sum(count for _, count in extents)
-    return counts
-
-
-def names_by_id(transaction: lmdb.Transaction) -> dict[bytes, str]:
-    return {msgpack.unpackb(value)["id"]: key[1:].decode() for key, value in index.rows(transaction, index.TOPICS)}
-
-
 def topics_in(columns: Columns) -> list[TopicState]:
     """Return the topics that a batch of log 0 creates or changes. Raises `CorruptRecordError`."""
     changed = [(key, value) for key, value in rows(columns) if key.startswith(index.TOPICS) and value is not None]

@@ -40,7 +40,7 @@ from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index import index, key_index, secondary
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
 from kafkalite.storage.journal import frame, segment
@@ -118,13 +118,15 @@ class _Group:
 
     __slots__ = (
         "batches", "buffers", "bytes", "catalog", "chain", "changes", "commits", "durable", "era", "failed",
-        "flush_us", "flushes", "position", "published", "records", "rows", "segment_size", "spare_size", "start",
-        "tail",
+        "flush_us", "flushes", "internal_rows", "position", "published", "records", "rows", "segment_size",
+        "spare_size", "start", "tail",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.buffers: list[bytes | memoryview] = []
         self.rows: list[tuple[bytes, bytes | None]] = []
+        self.internal_rows: list[tuple[bytes, bytes | None]] = []
+        """The rows that records of the internal logs set."""
         self.changes: list[Change] = []
         """What `decide` wrote into the transaction."""
         self.begin(NOWHERE)
@@ -149,6 +151,7 @@ class _Group:
         self.tail = self.start = self.position
         if self.rows:  # also without buffers: a roll leaves rows when its batch turns out to be a duplicate
             self.buffers.clear()
+            self.internal_rows.clear()
             self.rows.clear()
         if self.changes:
             self.changes.clear()
@@ -429,6 +432,7 @@ class Committer:
         ends, offsets = self._ends, []
         buffers: list[bytes | memoryview] = []
         rows: _Rows = []
+        internal_rows: _Rows = []
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
         flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
@@ -458,10 +462,12 @@ class Committer:
             buffers += (head, payload, frame.PADDING[length & 7])
             last_offset = offset + last_delta
             rows.append((_pack_batch_key(index.BATCH, log_id, last_offset), _pack_batch_row(position, length, latest)))
-            if log_id < FIRST_USER_LOG or (topic is not None and topic.settings["key_index"]):
-                rows += _rows_of_records(log_id, head[frame.HEADER_SIZE :] + payload)
+            if log_id < FIRST_USER_LOG:
+                internal_rows += internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
                 if log_id == CATALOG_LOG:
                     catalog_end = last_offset + 1
+            elif topic is not None and topic.settings["key_index"]:
+                rows += key_index.rows(log_id, head[frame.HEADER_SIZE :] + payload).items()
             offsets.append(offset)
             ends[log_id] = (last_offset + 1, latest)
             records += count
@@ -474,6 +480,7 @@ class Committer:
             buffers[-3], chain = frame.encode_batch(batch, log_id, offset, era, frame.COMMIT, durable, before, at)
         group.buffers += buffers
         group.rows += rows
+        group.internal_rows += internal_rows
         operation.end = group.position = position
         group.chain, group.catalog = chain, catalog_end
         group.commits += 1
@@ -534,6 +541,8 @@ class Committer:
                 transaction.delete(key)
             else:
                 put(key, value)
+        if group.internal_rows:
+            secondary.write(transaction, group.internal_rows)
         if self.publishes_at_once:
             group.published = end
         put(
@@ -553,11 +562,6 @@ class Committer:
         for change in group.changes:
             change(transaction)
         self._put(transaction, group)
-
-
-def _rows_of_records(log_id: int, batch: bytes) -> _Rows:
-    """Return the rows that a batch's records set in the index, in addition to the batch's own row."""
-    return internal_logs.rows(log_id, batch) if log_id < FIRST_USER_LOG else [*key_index.rows(log_id, batch).items()]
 
 
 def _append_failed(error: OSError) -> Exception:

@@ -18,7 +18,6 @@ from kafkalite.log import FailureGuard
 from kafkalite.storage import delayed
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 
@@ -46,8 +45,6 @@ class DelayTimer:
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
         self._guard = FailureGuard(f"delivering the scheduled records of {engine.place.path}")
-        self._catalog = -1
-        """The version of the catalog at which the topics of all queues existed."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -100,27 +97,15 @@ class DelayTimer:
         if self._has_changed:
             self._has_changed = False
             engine.locks.write.holding(BUSY_SECONDS, bool)  # the word changes before its commit is complete
-        now_ms, queues = clock.now_ms(), engine.read(self._queues)
-        due = sorted((queue for queue in queues if queues[queue] <= now_ms), key=queues.__getitem__)
-        if due:
-            # The latest come first, so that a backlog in some topics does not hold up the others.
-            chosen = due[: -MAX_QUEUES_PER_STEP - 1 : -1]
+        now_ms = clock.now_ms()
+        # The latest come first, so that a backlog in some topics does not hold up the others.
+        if chosen := engine.read(delayed.due_queues, now_ms, MAX_QUEUES_PER_STEP):
             operations = [InternalWrite(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:
                 if operation.error is not None:
                     raise operation.error
-            queues = engine.read(self._queues)
-        if not queues:
+        first_ms = engine.read(delayed.first_due)
+        if first_ms is None:
             return math.inf
-        first_ms = min(queues.values())
         return 0 if first_ms <= now_ms else min(MAX_SECONDS, max(MIN_SECONDS, (first_ms - clock.now_ms()) / 1000))
-
-    def _queues(self, snapshot: Snapshot) -> dict[bytes, int]:
-        """Return the first due time of each queue. The queue of a deleted topic is due at once."""
-        queues = delayed.queues(snapshot)
-        if self._catalog != snapshot.positions.catalog:
-            deleted = [queue for queue in queues if delayed.topic_of(snapshot, queue) is None]
-            self._catalog = -1 if deleted else snapshot.positions.catalog
-            queues.update(dict.fromkeys(deleted, 0))
-        return queues

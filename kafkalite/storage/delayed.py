@@ -32,6 +32,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal_logs
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import secondary
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.snapshot import Snapshot
@@ -42,7 +43,6 @@ ROWS_PER_STEP: Final = 1000
 BYTES_PER_STEP: Final = MIB // 2
 """One step exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
 _TOPIC_ID_SIZE: Final = 16
-_LAST_SUFFIX: Final = b"\xff" * SUFFIX.size
 
 
 def queue_of(topic: TopicState) -> bytes:
@@ -61,14 +61,19 @@ def next_due(snapshot: Snapshot, queue: bytes) -> int | None:
     return next((due_of(key) for key, _ in snapshot.states(DELAYED_LOG, queue)), None)
 
 
-def queues(snapshot: Snapshot) -> dict[bytes, int]:
-    """Return each queue of scheduled records, with its first due time."""
-    found: dict[bytes, int] = {}
-    after = b""
-    while (row := next(snapshot.states(DELAYED_LOG, SCHEDULED, after), None)) is not None:
-        queue = row[0][: -SUFFIX.size]
-        found[queue], after = due_of(row[0]), queue + _LAST_SUFFIX
-    return found
+def first_due(snapshot: Snapshot) -> int | None:
+    """Return when the first scheduled record of any topic is due; 0 if some belong to a deleted topic."""
+    keys = secondary.keys(snapshot.lmdb_transaction, secondary.QUEUES_BY_DUE)
+    return next((int.from_bytes(key[:8]) for key in keys), None)
+
+
+def due_queues(snapshot: Snapshot, now_ms: int, limit: int) -> list[bytes]:
+    """Return queues of scheduled records that are due. Those that became due last come first."""
+    prefix, cursor = secondary.QUEUES_BY_DUE, snapshot.lmdb_transaction.cursor()
+    if not (cursor.prev() if cursor.set_range(prefix + (now_ms + 1).to_bytes(8)) else cursor.last()):
+        return []
+    keys = (bytes(key) for key, _ in islice(cursor.iterprev(), limit))
+    return [key[len(prefix) + 8 :] for key in keys if key.startswith(prefix)]
 
 
 def page(snapshot: Snapshot, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS) -> list[Row]:
@@ -84,11 +89,9 @@ def page(snapshot: Snapshot, queue: bytes, after: bytes = b"", now_ms: int = MAX
 
 
 def count(engine: Engine, topic: TopicState) -> int:
-    """Return the number of a topic's scheduled records. Many short snapshots keep the index from growing."""
-    queue, total, after = queue_of(engine.current(topic)), 0, b""
-    while keys := engine.read(Snapshot.state_keys, DELAYED_LOG, queue, after, 10 * ROWS_PER_STEP):
-        total, after = total + len(keys), keys[-1]
-    return total
+    """Return the number of a topic's scheduled records."""
+    key = secondary.SCHEDULED_COUNT + queue_of(engine.current(topic))
+    return engine.read(lambda snapshot: secondary.total(snapshot.lmdb_transaction, key))
 
 
 def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], replicas: int | None) -> Sequence[Append]:

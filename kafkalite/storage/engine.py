@@ -20,7 +20,7 @@ import lmdb
 
 from kafkalite import config
 from kafkalite.common.operation import Append, Operation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -93,7 +93,10 @@ class Engine:
         self.place = place
         self.users = 0
         self.is_open = True
-        self._topics: dict[str, TopicState] = {}
+        self._topics = TopicStates()
+        self._recent_topics: dict[str, TopicState] = {}
+        """States that were looked up at the catalog version `_recent_epoch`."""
+        self._recent_epoch = -1
         self.hooks = Hooks()
         self._attach(opened)
 
@@ -478,7 +481,7 @@ class Engine:
                         self._needs_reopening = True
                         opening.close_unused(opened)
                         raise
-                    self._topics.clear()
+                    self._topics, self._recent_epoch = TopicStates(), -1
                     self._known_schedule_changes = -1  # a child has not inherited its parent's timer
                     self.hooks.on_reopen()
 
@@ -567,24 +570,20 @@ class Engine:
     def topic(self, name: str) -> TopicState:
         """Return a topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
-            positions = self.index.visible_positions(transaction)
-            known = self._topics.get(name)
-            if known is not None and known.epoch == positions.catalog:
+            epoch, recent = index.read_positions(transaction).catalog, self._recent_topics
+            if epoch != self._recent_epoch or len(recent) > MAX_CACHED_TOPICS:
+                recent.clear()
+                self._recent_epoch = epoch
+            known = recent.get(name)
+            if known is not None and known.epoch == epoch:
                 return known
-            found = catalog.read_topic(transaction, name, positions.catalog)
-        if found is None:
-            self._topics.pop(name, None)
-            raise UnknownTopicError(
-                f"there is no topic {name!r} in {self.place.path}: create it with store.topic({name!r})"
-            )
-        if known is not None and known.topic_id == found.topic_id:
-            known.settings, known.extents, known.log_ids = found.settings, found.extents, found.log_ids
-            known.is_unchosen, known.is_compacted, known.epoch = found.is_unchosen, found.is_compacted, found.epoch
-            known.overrides, known.has_append_rules = found.overrides, found.has_append_rules
-            known.earlier_end_offsets = found.earlier_end_offsets
-            return known
-        self._topics[name] = found
-        return found
+            found = catalog.read_topic(transaction, name, epoch)
+            if found is not None:
+                known = recent[name] = self._topics.keep(found)
+                return known
+        raise UnknownTopicError(
+            f"there is no topic {name!r} in {self.place.path}: create it with store.topic({name!r})"
+        )
 
     def topic_names(self) -> list[str]:
         with self.reading, self.snapshot() as transaction:

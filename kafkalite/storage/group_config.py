@@ -12,13 +12,11 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, secondary
 from kafkalite.storage.snapshot import Snapshot
 
 MAX_GROUPS: Final = 10_000
 """The maximum number of groups that have a configuration."""
-_GROUPS: Final = index.CATALOG + msgpack.packb(("group", ""))[:-1]
-"""Prefix of their rows."""
 
 
 def overrides(snapshot: Snapshot, group_id: str) -> dict[str, Any]:
@@ -29,7 +27,8 @@ def overrides(snapshot: Snapshot, group_id: str) -> dict[str, Any]:
 
 def group_ids(snapshot: Snapshot) -> list[str]:
     """Return the groups that have a configuration."""
-    return sorted(msgpack.unpackb(row)[0] for _, row in index.rows(snapshot.lmdb_transaction, _GROUPS))
+    rows = index.rows(snapshot.lmdb_transaction, secondary.GROUP_SETTINGS)
+    return sorted(msgpack.unpackb(row)[0] for _, row in rows)
 
 
 def alter(snapshot: Snapshot, group_id: str, changes: Mapping[str, Any]) -> list[Append]:
@@ -38,7 +37,7 @@ def alter(snapshot: Snapshot, group_id: str, changes: Mapping[str, Any]) -> list
     wanted = config.changed(current, changes)
     if wanted == current:
         return []
-    if not current and len(group_ids(snapshot)) >= MAX_GROUPS:
+    if not current and secondary.total(snapshot.lmdb_transaction, secondary.CONFIGURED_GROUPS) >= MAX_GROUPS:
         raise ConfigError(f"{MAX_GROUPS} groups have settings, which is the limit: delete those of unused groups")
     return [Append(CATALOG_LOG, catalog.batch_of([(_key(group_id), [group_id, wanted] if wanted else None)]))]
 

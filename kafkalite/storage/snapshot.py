@@ -13,7 +13,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
-from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index import index, key_index, secondary
 from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 Change = Callable[[lmdb.Transaction], object]
@@ -43,13 +43,35 @@ class Snapshot:
         """Return a topic's state, or None if it does not exist."""
         return catalog.read_topic(self.lmdb_transaction, name, self.positions.catalog)
 
-    def partition_counts(self) -> dict[str, int]:
-        """Return the number of partitions of each topic."""
-        return catalog.partition_counts(self.lmdb_transaction)
+    def topic_by_id(self, topic_id: bytes) -> TopicState | None:
+        """Return the state of the topic with this id, or None if there is none."""
+        name = next(self._secondary(secondary.TOPIC_BY_ID + topic_id), None)
+        return None if name is None else self.topic(name.decode())
 
-    def topic_names(self) -> dict[bytes, str]:
-        """Return the name of every topic, by topic id."""
-        return catalog.names_by_id(self.lmdb_transaction)
+    def topic_of_log(self, log_id: int) -> TopicState | None:
+        """Return the state of the topic that has this log as a partition, or None if there is none."""
+        key = next(self._secondary(secondary.TOPIC_BY_LOG, log_id.to_bytes(4)), None)
+        found = None if key is None else self.topic(key[4:].decode())
+        return found if found is not None and found.has_log(log_id) else None
+
+    def topics_since(self, log_id: int, known: Iterable[str]) -> tuple[int, list[str]]:
+        """Return a log id for the next call, and sorted topic names: those created since the call that returned
+        `log_id`, and those of `known` that still exist. From log id 0, these are all.
+        """
+        names = {name for name in known if index.get(self.lmdb_transaction, index.topic_key(name))}
+        for key in self._secondary(secondary.TOPIC_BY_LOG, log_id.to_bytes(4)):  # log ids only increase
+            names.add(key[4:].decode())
+            log_id = min(int.from_bytes(key[:4]) + 1, catalog.LOG_ID_LIMIT - 1)
+        return log_id, sorted(names)
+
+    def similar_topics(self, name: str) -> list[str]:
+        """Return the names that differ from this one at most in case, and in `.` and `_`."""
+        prefix = secondary.TOPIC_BY_SPELLING + secondary.folded(name.encode()) + b"\0"
+        return [one.decode() for one in self._secondary(prefix)]
+
+    def partition_count(self) -> int:
+        """Return the number of partitions of all topics."""
+        return secondary.total(self.lmdb_transaction, secondary.PARTITION_COUNT)
 
     def refresh(self, topic: TopicState) -> None:
         """Bring a topic's state up to date; raises `UnknownTopicError` if the topic was deleted."""
@@ -145,6 +167,22 @@ class Snapshot:
     def state_keys(self, log_id: int, prefix: bytes, after: bytes = b"", limit: int | None = None) -> list[bytes]:
         """Return the first keys that `states` yields."""
         return [key for key, _ in islice(self.states(log_id, prefix, after), limit)]
+
+    def open_transactions(self) -> list[tuple[bytes, bytes]]:
+        """Return the keys and values of the transactional ids that have an open transaction."""
+        keys = self._secondary(secondary.OPEN_TRANSACTIONS)
+        return [(key, self.state(internal_logs.TRANSACTION_LOG, key) or b"") for key in keys]
+
+    def groups_with_offsets(self, topic: str) -> list[str]:
+        """Return the groups that have committed offsets for a topic."""
+        return [one.decode() for one in self._secondary(secondary.GROUPS_BY_TOPIC + topic.encode() + b"\0")]
+
+    def share_groups_of(self, topic_id: bytes) -> list[str]:
+        """Return the share groups that have durable state for a topic, or were assigned it."""
+        return [one.decode() for one in self._secondary(secondary.SHARE_GROUPS + topic_id)]
+
+    def _secondary(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+        return secondary.keys(self.lmdb_transaction, prefix, start)
 
     # The volatile state of share groups, which is not in the journal
 

@@ -26,9 +26,8 @@ from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedE
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.stats import PartitionStats, Stats
-from kafkalite.storage.catalog import partition_counts
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.journal import frame, upload_state
 from kafkalite.storage.journal.journal import Journal
@@ -37,6 +36,7 @@ from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
 ROWS_PER_STEP: Final = 1000
+_TOTALS: Final = secondary.TOPIC_COUNT, secondary.PARTITION_COUNT
 _HEADER: Final = Struct(">q13xhi16xq6xi")
 """Base offset, attributes, last offset delta, producer id and record count of a batch's header."""
 
@@ -47,12 +47,12 @@ def collect_stats(engine: Engine) -> Stats:
         positions = engine.index.visible_positions(transaction)
         rows = index.rows(transaction, index.SEGMENTS)
         sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
-        topics = partition_counts(transaction)
+        topics, partitions = (secondary.total(transaction, key) for key in _TOTALS)
     lag_seconds, lag_bytes = upload_state.lag(engine.current_location(), engine.journal.store_id, positions.tail, sizes)
     free_bytes, size_bytes = _disk_space(engine.current_location().path)
     return Stats(
-        topics=len(topics),
-        partitions=sum(topics.values()),
+        topics=topics,
+        partitions=partitions,
         segments=len(sizes),
         journal_bytes=sum(sizes.values()) + positions.spare_size,
         index_bytes=disk.used_bytes(engine.current_location().index),

@@ -175,7 +175,8 @@ class LocalMember:
         if self._engine.positions().catalog != self.membership.catalog:
             self._is_synced = False  # topics were created or deleted: apply that before the next read
         ends: dict[int, int] = {}
-        for name in self._config.subscription.names(self._engine.topic_names):
+        wanted = self._config.subscription
+        for name in wanted.names(lambda: self._engine.read(self.membership.matching_topics, wanted.patterns)):
             topic = self._engine.topic(name)
             found = log_reader.bounds(self._engine, topic, range(topic.partition_count))
             ends.update((topic.log_ids[number], end) for number, (_, end) in found.items())

@@ -11,7 +11,6 @@ committed offset could not identify them: it is also missing for a partition tha
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
 from itertools import count, repeat
 from typing import Final, NamedTuple
 
@@ -74,8 +73,6 @@ class TopicLookup:
         self.epoch = snapshot.positions.catalog
         self._by_name: dict[str, TopicState | None] = {}
         self._by_id: dict[bytes, TopicState] = {}
-        self.likely_names: dict[bytes, str] = {}
-        """Names to try for topic ids first. The index has topics only by name, so the alternative is to scan it."""
         self._owners: dict[int, Owner] = {}
         self._unindexed: list[TopicState] = []
         """Topics whose logs are not in `_owners` yet, because they are often not needed."""
@@ -83,25 +80,18 @@ class TopicLookup:
     def named(self, name: str) -> TopicState | None:
         """Return a topic by name, or None if it does not exist."""
         if name not in self._by_name:
-            found = self._by_name[name] = self._snapshot.topic(name)
-            if found is not None:
-                self._add(found)
-        return self._by_name[name]
+            self._add(self._snapshot.topic(name))
+        return self._by_name.setdefault(name)
 
-    def _add(self, topic: TopicState) -> None:
-        self._by_id[topic.topic_id] = topic
-        self._unindexed.append(topic)
-
-    @cached_property
-    def _names(self) -> dict[bytes, str]:
-        return self._snapshot.topic_names()
+    def _add(self, topic: TopicState | None) -> None:
+        if topic is not None:
+            self._by_name[topic.name] = self._by_id[topic.topic_id] = topic
+            self._unindexed.append(topic)
 
     def identified(self, topic_id: bytes) -> TopicState | None:
         """Return a topic by id, or None if it was deleted."""
-        if topic_id in self.likely_names:
-            self.named(self.likely_names[topic_id])
-        if topic_id not in self._by_id and topic_id in self._names:
-            self.named(self._names[topic_id])
+        if topic_id not in self._by_id:
+            self._add(self._snapshot.topic_by_id(topic_id))
         return self._by_id.get(topic_id)
 
     def owner(self, log_id: int) -> Owner | None:
@@ -109,8 +99,7 @@ class TopicLookup:
         if log_id not in self._owners:
             self._index_owners()
         if log_id not in self._owners:
-            for name in self._names.values():
-                self.named(name)
+            self._add(self._snapshot.topic_of_log(log_id))
             self._index_owners()
         return self._owners.get(log_id)
 
@@ -238,7 +227,6 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> LoadedGroup:
                     epoch = record.epoch
                 case ConsumerGroupPartitionMetadata():
                     initial_topics = {topic.topic_id: topic for topic in record.topics}
-                    topics.likely_names = {topic.topic_id: topic.topic for topic in record.topics}
                 case ConsumerGroupTargetAssignmentMetadata():
                     target_epoch = record.assignment_epoch
                 case ConsumerGroupMemberMetadata():
@@ -332,13 +320,9 @@ def groups_with_clients(snapshot: Snapshot) -> list[str]:
 
 def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
     """Return the keys of all groups' committed offsets for a topic."""
-    found: list[bytes] = []
-    name = topic.encode()
-    for key, value in snapshot.states(OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
-        record = decode(OFFSETS_LOG, key, value) if name in key else None  # decoding is the slow part
-        if isinstance(record, OffsetCommit) and record.topic == topic:
-            found.append(key)
-    return found
+    first_keys = (OffsetCommits(group_id).key(topic, 0) for group_id in snapshot.groups_with_offsets(topic))
+    prefixes = (key[: -OffsetCommits.PARTITION.size] for key in first_keys)
+    return [key for prefix in prefixes for key in snapshot.state_keys(OFFSETS_LOG, prefix)]
 
 
 def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> OffsetCommit | None:

@@ -40,7 +40,7 @@ from kafkalite.local.groups.state_machine import (
     Tick,
     TopicsChanged,
 )
-from kafkalite.local.groups.step import StepResult, resolve_topics, step
+from kafkalite.local.groups.step import StepResult, step
 from kafkalite.model import TopicPartition
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
@@ -60,7 +60,7 @@ Offsets = Mapping[int, int]
 class Membership:
     """One member of one group, from `join` to `leave`. For one thread and the heartbeat thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915  (only attributes)
         self,
         engine: Engine,
         group_id: str,
@@ -121,6 +121,8 @@ class Membership:
         """The targets of seeks since the last commit. An aborted transaction restarts there."""
         self._initial_topics: Mapping[bytes, TopicMetadata] = {}
         self._subscription: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
+        self._matches: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {}
+        """For the patterns of the group's members: where to look for new topics, and the names that have matched."""
         self.file = engine.member_files.create(
             file_name(self.member_id), settings["session_timeout_ms"], is_passive=is_passive
         )
@@ -163,7 +165,8 @@ class Membership:
         The patterns of a Kafka client are only recorded: its server resolves them (`server.groups.patterns`).
         """
         self._subscription = topics, patterns
-        joining = self._join_event(resolve_topics(self._engine, topics, patterns if self._host == LOCAL_HOST else ()))
+        matched = self._engine.read(self.matching_topics, patterns) if self._host == LOCAL_HOST else ()
+        joining = self._join_event(tuple(sorted({*topics, *matched})))
         group = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), joining])
         if self.owned:  # it changes its subscription, and `sync` would find its partitions unchanged
             self._ensure_target(group)
@@ -381,13 +384,12 @@ class Membership:
         """Notify the group of subscribed topics that were created, deleted or expanded. Return False if none were."""
         if self._engine.positions().catalog == self.catalog:
             return False
-        names = self._engine.topic_names()
 
         def compare(snapshot: Snapshot) -> tuple[int, Event | None] | None:
             loaded = self._load(snapshot)
             if loaded.group.target_epoch < loaded.group.epoch:
                 return None
-            return snapshot.positions.catalog, self._topics_change(loaded, names)
+            return snapshot.positions.catalog, self._topics_change(loaded)
 
         compared = self._engine.read(compare)
         if compared is None:
@@ -398,11 +400,21 @@ class Membership:
         self.catalog = epoch
         return change is not None
 
-    @staticmethod
-    def _topics_change(loaded: LoadedGroup, existing_names: Sequence[str]) -> TopicsChanged | None:
+    def matching_topics(self, snapshot: Snapshot, patterns: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the topics that these patterns match. Only the first call examines all topics."""
+        if not patterns:
+            return ()
+        since, names = snapshot.topics_since(*self._matches.get(patterns, (0, ())))
+        found = matching(names, patterns)
+        self._matches[patterns] = since, found
+        return found
+
+    def _topics_change(self, loaded: LoadedGroup) -> TopicsChanged | None:
         group = loaded.group
+        for unused in self._matches.keys() - {self._subscription[1], *(one.patterns for one in group.members.values())}:
+            self._matches.pop(unused, None)
         matched = {
-            member.member_id: matching(existing_names, member.patterns)
+            member.member_id: self.matching_topics(loaded.snapshot, member.patterns)
             for member in group.members.values()
             if member.patterns and not member.is_client
         }

@@ -19,11 +19,9 @@ import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kafkalite.common.topic_state import matching
 from kafkalite.formats.codec.internal_records import OffsetCommits
 from kafkalite.local.groups.group_log import LoadedGroup, committed_offset, store_deadlines
 from kafkalite.local.groups.state_machine import NONE, Event, Gone, GroupStateMachine, Owns, Partitions
-from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, IN_FLIGHT, PASSIVE, MemberFiles, file_name
@@ -140,8 +138,3 @@ def confirmed_offset_records(
             value = encoder.value(offset, clock.now_ms(), topic_id=topic.topic_id)
             records.append((encoder.key(topic.name, number), value))
     return records
-
-
-def resolve_topics(engine: Engine, names: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
-    """Return these names, and the topics that the patterns currently match."""
-    return tuple(sorted({*names, *matching(engine.topic_names(), patterns)})) if patterns else tuple(sorted(names))

@@ -58,8 +58,9 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
     found = bounds(engine, topic, partitions)  # first: later transactions start after these ends
 
     def find(snapshot: Snapshot) -> tuple[list[tuple[bytes, bytes]], list[tuple[int, int]]]:
-        rows = list(snapshot.states(TRANSACTION_LOG, b""))
-        return rows, list(ending_transactions(engine, snapshot, topic, partitions)) if rows else []
+        rows = snapshot.open_transactions()
+        has_transactions = snapshot.log_end_offset(TRANSACTION_LOG) > 0
+        return rows, list(ending_transactions(engine, snapshot, topic, partitions)) if has_transactions else []
 
     rows, begins = engine.read(find)
     for number, begin in begins + [one for row in rows for one in _transaction(*row, topic)[1].items()]:

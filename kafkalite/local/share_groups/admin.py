@@ -20,6 +20,7 @@ from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 
 TOPIC_ID_SIZE: Final = 16
+PARTITION_SIZE: Final = 4
 
 
 def share_groups(snapshot: Snapshot) -> list[str]:
@@ -82,7 +83,10 @@ def forget(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
 def forget_topic(snapshot: WritableSnapshot, topic_id: bytes) -> list[Append]:
     """Remove the state of a topic from all share groups."""
     appends: list[Append] = []
-    for group_id in share_groups(snapshot):
+    for key in snapshot.locked_share_partitions(b""):  # a group may have locks, but no durable state yet
+        if key[:-PARTITION_SIZE].endswith(topic_id):
+            snapshot.set_share_locks(key, None)
+    for group_id in snapshot.share_groups_of(topic_id):
         appends += _unassign(snapshot, group_id, {topic_id})
         appends += _forget(snapshot, group_prefix(ShareSnapshot, group_id) + topic_id)
     return appends

@@ -102,7 +102,7 @@ def abort_abandoned(engine: Engine) -> bool:
     now_ms = clock.now_ms()
     if engine.is_read_only or engine.is_following:
         return False
-    deadlines = engine.read(lambda snapshot: {one.name: one.next_deadline() for one in transactional_ids(snapshot)})
+    deadlines = engine.read(lambda snapshot: {one.name: one.next_deadline() for one in open_transactions(snapshot)})
     names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
 
     def expire(name: str) -> None:
@@ -120,6 +120,11 @@ def transactional_ids(snapshot: Snapshot) -> Iterator[TransactionalId]:
     """Yield all transactional ids, sorted by name."""
     for key, value in snapshot.states(TRANSACTION_LOG, b""):
         yield decoded(key, value)
+
+
+def open_transactions(snapshot: Snapshot) -> list[TransactionalId]:
+    """Return the transactional ids that have an open transaction."""
+    return [decoded(key, value) for key, value in snapshot.open_transactions()]
 
 
 def read(snapshot: Snapshot, name: str) -> TransactionalId:

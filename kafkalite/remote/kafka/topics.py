@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
-from kafkalite.common.topic_state import TopicState
+from kafkalite.common.topic_state import TopicState, TopicStates
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -41,22 +41,17 @@ METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
 
 
-class TopicStates:
-    """One state for each topic, as an engine has: a producer keeps the order of records by this object."""
+class RemoteTopicStates:
+    """The states of a cluster's topics, with their ages."""
 
     def __init__(self, max_age_seconds: float) -> None:
         self._max_age_seconds = max_age_seconds
-        self._states: dict[str, TopicState] = {}
+        self._states = TopicStates()
 
     def keep(self, found: TopicState) -> TopicState:
         """Update the known state of a topic that was just looked up, and return that."""
         found.epoch = int(clock.monotonic())
-        known = self._states.get(found.name)
-        if known is None or known.topic_id != found.topic_id:
-            self._states[found.name] = known = found
-        for name in TopicState.__slots__:
-            setattr(known, name, getattr(found, name))
-        return known
+        return self._states.keep(found)
 
     def is_old(self, topic: TopicState) -> bool:
         return clock.monotonic() - topic.epoch > self._max_age_seconds
@@ -68,7 +63,7 @@ class KafkaTopics:
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection) -> None:
         self._cluster = cluster
         self._connection = connection
-        self._states = TopicStates(METADATA_SECONDS)
+        self._states = RemoteTopicStates(METADATA_SECONDS)
 
     def names(self) -> list[str]:
         """Return the sorted names of all topics except Kafka's internal ones."""

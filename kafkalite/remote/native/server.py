@@ -15,7 +15,7 @@ from kafkalite.model import Acl, GroupInfo
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.remote.kafka.admin import KafkaAdmin
-from kafkalite.remote.kafka.topics import KafkaTopics, TopicStates
+from kafkalite.remote.kafka.topics import KafkaTopics, RemoteTopicStates
 from kafkalite.remote.native import extensions
 from kafkalite.remote.native.access import ServerAccess
 from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
@@ -40,7 +40,7 @@ class ServerTopics:
 
     def __init__(self, connection: ClusterConnection, kafka: KafkaTopics) -> None:
         self._connection = connection
-        self._states = TopicStates(METADATA_SECONDS)
+        self._states = RemoteTopicStates(METADATA_SECONDS)
         self._kafka = kafka
 
     def __getattr__(self, name: str) -> Callable[..., Any]:

@@ -33,7 +33,8 @@ async def consumer_group_heartbeat(
             await call.run(_check_topics, request.subscribed_topic_names, call)
         call.broker.check_is_coordinator()
         rules = call.broker.authorizer.rules()
-        access = None if rules.is_open else TopicAccess(rules.epoch, partial(call.allows, "TOPIC", epoch=rules.epoch))
+        allows = partial(call.allows, "TOPIC", epoch=rules.epoch)
+        access = None if rules.is_open else TopicAccess(rules.epoch, allows, (call.client, rules.restriction))
         coordinator = call.broker.coordinator
         outcome = await coordinator.run(
             lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)

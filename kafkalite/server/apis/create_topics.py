@@ -32,6 +32,7 @@ from kafkalite.server.logs.topics import (
     duplicates,
 )
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
@@ -42,16 +43,16 @@ async def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopic
 
 def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopicResult]:
     budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
-    similar = {name.replace(".", "_"): name for name in call.broker.engine.topic_names()}
+    accepted: set[str] = set()
     results = []
     for name, wanted in {topic.name: topic for topic in request.topics}.items():
         try:
             if name in twice:
                 raise duplicate_topic_error(name)
             call.check_creation(name)
-            _check_name(name, similar.get(name.replace(".", "_")), call)
+            _check_name(name, accepted, call)
             results.append(_create(wanted, call, budget, validate_only=request.validate_only))
-            similar[name.replace(".", "_")] = name
+            accepted.add(name.replace(".", "_"))
         except KafkaliteError as error:
             results.append(
                 CreatableTopicResult(name=name, error_code=controller_code_of(error), error_message=str(error))
@@ -59,11 +60,12 @@ def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopic
     return results
 
 
-def _check_name(name: str, similar: str | None, call: Call) -> None:
+def _check_name(name: str, accepted: Collection[str], call: Call) -> None:
     """Refuse a name that is invalid or taken. Kafka's metrics cannot tell `a.b` from `a_b`, so it refuses that too."""
     check_name(name)
     call.broker.topics.check_absent(name)
-    if similar is not None:
+    similar, spelling = call.broker.engine.read(Snapshot.similar_topics, name), name.replace(".", "_")
+    if spelling in accepted or any(one != name and one.replace(".", "_") == spelling for one in similar):
         raise InvalidTopicError(f"the name {name!r} differs from another topic's only in '.' and '_': choose another")
 
 

@@ -72,6 +72,18 @@ class TopicAccess(NamedTuple):
 
     epoch: int
     allows: Callable[[str], bool]
+    version: object
+    """While this stays equal, `allows` gives the same answers."""
+
+
+class _Match(NamedTuple):
+    """When a client's pattern was last matched."""
+
+    epoch: int = -1
+    """The catalog's version."""
+    since: int = 0
+    """Where to look for new topics; see `Snapshot.topics_since`."""
+    access_version: object = None
 
 
 class HeartbeatOutcome(NamedTuple):
@@ -91,8 +103,7 @@ class ClientMember:
     """When its last heartbeat arrived."""
     subscription: dict[str, Any] = field(default_factory=dict)
     """Its latest subscription, by request field. The key `matching` has the topics that its pattern matches."""
-    matched_epoch: int = -1
-    """The catalog epoch at which the pattern was matched."""
+    match: _Match = field(default_factory=_Match)
     must_sync: bool = False
     """Whether it has joined or changed its subscription since its assignment was computed."""
     sent_epoch: int = 0
@@ -444,16 +455,21 @@ class ConsumerGroups:
         }
         subscription = client.subscription | {name: value for name, value in fields.items() if value is not None}
         regex = subscription.get("subscribed_topic_regex")
-        epoch = client.matched_epoch
+        match = client.match
         if regex:
-            epoch = self._engine.positions().catalog if access is None else access.epoch
-            if (epoch, regex) != (client.matched_epoch, client.subscription.get("subscribed_topic_regex")):
-                known = self._engine.topic_names()
+            epoch, version = (
+                (self._engine.positions().catalog, None) if access is None else (access.epoch, access.version)
+            )
+            if (regex, version) != (client.subscription.get("subscribed_topic_regex"), match.access_version):
+                match, subscription["matching"] = _Match(), ()
+            if epoch != match.epoch:
+                since, known = self._engine.read(Snapshot.topics_since, match.since, subscription["matching"])
                 subscription["matching"] = matching(regex, known if access is None else filter(access.allows, known))
+                match = _Match(epoch, since, version)
         else:
             subscription.pop("matching", None)
         if subscription == client.subscription:
-            client.matched_epoch = epoch
+            client.match = match
             return
         assignor = subscription.get("server_assignor")
         if assignor not in ASSIGNORS:
@@ -471,7 +487,7 @@ class ConsumerGroups:
         }
         member.rack_id = subscription.get("rack_id", member.rack_id)
         member.join(names, (regex,) if regex else ())
-        client.subscription, client.matched_epoch, client.must_sync = subscription, epoch, True
+        client.subscription, client.match, client.must_sync = subscription, match, True
 
     def _respond(self, client: ClientMember, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
         """Apply the group's changes, and return those that the client has not seen."""

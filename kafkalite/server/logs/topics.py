@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.common.topic_state import TopicState, check_name, check_partitions
+from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
 from kafkalite.errors import (
     InvalidTopicError,
     KafkaliteError,
@@ -19,6 +19,7 @@ from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.storage.snapshot import Snapshot
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 """The maximum number of partitions that a client may request for a topic, or add in one request, as in Kafka."""
@@ -90,7 +91,7 @@ class ServedTopics:
         self._engine = engine_of(store)
         self._creating = threading.Lock()
         self._names: dict[bytes, str] = {}
-        self._epoch = -1
+        """The names of recently used topic ids."""
 
     def find(self, name: str | None, topic_id: bytes = NO_UUID) -> TopicState:
         """Return a topic by id if there is one, or else by name. Raises `UnknownTopicError`, `UnknownTopicIdError`."""
@@ -111,15 +112,14 @@ class ServedTopics:
         return topic
 
     def _look_up(self, topic_id: bytes) -> str:
-        """Find a topic's name by its id. Reads all topics again if any has changed since the last time."""
-        epoch = self._engine.positions().catalog
-        if epoch != self._epoch:
-            self._names = self._engine.read(lambda snapshot: snapshot.topic_names())
-            self._epoch = epoch
-        name = self._names.get(topic_id)
-        if name is None:
+        """Find a topic's name by its id."""
+        topic = self._engine.read(Snapshot.topic_by_id, topic_id)
+        if topic is None:
             raise _unknown(topic_id)
-        return name
+        if len(self._names) >= MAX_CACHED_TOPICS:
+            self._names.clear()
+        self._names[topic_id] = topic.name
+        return topic.name
 
     def create(self, name: str, partitions: int, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
@@ -140,8 +140,7 @@ class ServedTopics:
 
     def partition_count(self) -> int:
         """Return the number of partitions of all topics."""
-        counts = self._engine.read(lambda snapshot: snapshot.partition_counts())
-        return sum(counts.values())
+        return self._engine.read(Snapshot.partition_count)
 
     def all(self) -> list[TopicState]:
         """Return all topics, sorted by name."""

@@ -36,7 +36,7 @@ from kafkalite.local.transactions.state_machine import (
     TransactionalIdState,
     refuse_fenced,
 )
-from kafkalite.local.transactions.transaction_log import decoded, read, step, transactional_ids
+from kafkalite.local.transactions.transaction_log import decoded, open_transactions, read, step
 from kafkalite.log import FailureGuard
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
@@ -61,11 +61,7 @@ class Transactions:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._guard = FailureGuard("aborting a transaction after its timeout")
-        found = engine.read(
-            lambda snapshot: [
-                one.name for one in transactional_ids(snapshot) if one.state is TransactionalIdState.ONGOING
-            ]
-        )
+        found = [one.name for one in engine.read(open_transactions)]
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record, both raw and decoded."""
         self._first_offsets: tuple[int, dict[TopicPartition, int]] = -1, {}

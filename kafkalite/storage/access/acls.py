@@ -38,8 +38,8 @@ def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
         check_acl(acl)
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        known = set(read_acls(snapshot))
-        return _changed([(_key(acl), acl) for acl in wanted if acl not in known])
+        facts = ((_key(acl), acl) for acl in wanted)
+        return _changed([fact for fact in facts if not _exists(snapshot, fact[0])])
 
     engine.decide(decide)
 
@@ -54,6 +54,12 @@ def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
 
     engine.decide(decide)
     return chosen
+
+
+def delete_listed_acls(engine: Engine, acls: Iterable[Acl]) -> None:
+    """Delete these entries in one commit, if they exist."""
+    keys = dict.fromkeys(map(_key, acls))
+    engine.decide(lambda snapshot: _changed([(key, None) for key in keys if _exists(snapshot, key)]))
 
 
 def clear_acls(engine: Engine) -> None:
@@ -88,6 +94,10 @@ def is_restricted(engine: Engine) -> bool:
 
 def _key(acl: Acl) -> tuple[str, bytes]:
     return "acl", hashlib.blake2b(msgpack.packb(acl), digest_size=16).digest()
+
+
+def _exists(snapshot: Snapshot, key: tuple[str, bytes]) -> bool:
+    return index.get(snapshot.lmdb_transaction, index.CATALOG + msgpack.packb(key)) is not None
 
 
 def _changed(facts: list[Fact]) -> list[Append]:

@@ -23,6 +23,7 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  (`key_index`)
    12 members      record key                    members of share groups (`share_groups.membership`); volatile, not
                                                  derived
+   13 secondary    kind (1), see `secondary`     a sum (8) over rows of topics, catalog and state
 
 The rows that every commit writes come last, side by side, so a commit copies fewer pages (this saves 0.6 µs). The end
 of a log is the last row of its batches, not a row of its own. The running maximum timestamp never decreases along a
@@ -62,7 +63,7 @@ from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 7
+SCHEMA: Final = 8
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
 MAX_HELD_BYTES: Final = 256 << 20
@@ -83,6 +84,7 @@ CLEAN: Final = b"\x0a"
 KEYS: Final = b"\x0b"
 MEMBERS: Final = b"\x0c"
 """Like `LOCKS`."""
+SECONDARY: Final = b"\x0d"
 LOG, SEGMENT, BATCH, PRODUCER = LOGS[0], SEGMENTS[0], BATCHES[0], PRODUCERS[0]
 """The same tables as numbers, to pack keys with."""
 

@@ -62,6 +62,7 @@ TABLE_NAMES: Final = {
     index.CATALOG: "catalog",
     index.STATE: "state",
     index.KEYS: "keys",
+    index.SECONDARY: "secondary",
 }
 LARGE_TABLES: Final = (index.BATCHES, index.KEYS)
 SMALL_TABLES: Final = tuple(table for table in TABLE_NAMES if table not in LARGE_TABLES)

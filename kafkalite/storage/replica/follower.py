@@ -13,7 +13,7 @@ The caller calls one of them at a time. Other processes read concurrently.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import lmdb
@@ -24,7 +24,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index import index, key_index, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
@@ -291,7 +291,7 @@ class FollowerJournal:
             rows += internal_logs.rows(log_id, found.batch)
         elif log_id in self._indexed[1]:
             rows += key_index.rows(log_id, found.batch).items()
-        _put(transaction, rows)
+        secondary.write(transaction, rows)
 
     def _update_key_indexes(self, transaction: lmdb.Transaction, catalog: int) -> None:
         """After a change of topics: if a key index was switched on, write the rows of earlier records."""
@@ -319,11 +319,3 @@ def _replace_batches(transaction: lmdb.Transaction, found: Frame, batch: Envelop
     delete_batches(transaction, found.log_id, batch.base_offset, batch.last_offset + 1)
     key = index.BATCH_KEY.pack(index.BATCH, found.log_id, batch.last_offset)
     transaction.put(key, BatchRow(0, found.position, found.length, latest, is_copy=True).encode())
-
-
-def _put(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
-    for key, value in rows:
-        if value is None:
-            transaction.delete(key)
-        else:
-            transaction.put(key, value)

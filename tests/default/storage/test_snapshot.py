@@ -27,7 +27,7 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
     log_id = engine_of(store).topic("t").log_id(0)
 
     def check(snapshot: Snapshot) -> None:
-        assert list(snapshot.topic_names().values()) == ["t"]
+        assert snapshot.topics_since(0, ())[1] == ["t"]
         assert snapshot.topic("missing") is None
         assert (snapshot.log_start_offset(log_id), snapshot.high_watermark(log_id)) == (1, 4)
         assert [row.last_offset for row in snapshot.batches(log_id, 2)] == [2, 3]
