@@ -98,7 +98,7 @@ class Context:
         self._abandon_closed_loop()
         if self._watch is not None:
             with contextlib.suppress(RuntimeError):
-                self._watch.wake_all()
+                self._watch.wake()
 
     def _abandon_closed_loop(self) -> None:
         if self._watch is not None and self._watch.loop.is_closed():

@@ -83,9 +83,9 @@ class Steps:
                     self.begin_if_open(put_back)
                     raise
                 except NothingYet as nothing:
-                    log_ids, is_ready, soonest = nothing.log_ids, nothing.ready, nothing.deadline
+                    interest, is_ready, soonest = nothing.interest, nothing.ready, nothing.deadline
                 if not self._context.is_remote:  # otherwise the step itself has waited for a moment
-                    await self._context.watch().until(log_ids, functools.partial(self._ready, is_ready), soonest)
+                    await self._context.watch().until(interest, functools.partial(self._ready, is_ready), soonest)
 
     def _ready(self, is_ready: Callable[[], bool]) -> bool:
         self._context.check_open()

@@ -61,7 +61,7 @@ from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import NO_LOGS, Wait
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -716,7 +716,7 @@ class ConsumerGroup(Generic[K, V]):
                 break
             clock.sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
             if self._wait is not None:
-                self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
+                self._wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         self._stop_requested = False
         return False
 

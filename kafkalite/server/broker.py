@@ -1,13 +1,14 @@
 """The broker: the state that all connections to a store share."""
 
 import asyncio
+import itertools
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.api.store import Store, engine_of
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.protocol.apis.api_versions import ApiVersion
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.cluster_metadata import Replication
@@ -23,12 +24,18 @@ from kafkalite.server.monitoring import Counters
 from kafkalite.server.security.authorizer import Authorizer
 from kafkalite.server.security.throttle import Throttle
 from kafkalite.storage import group_config
+from kafkalite.storage.changes import Changes
+from kafkalite.storage.index.index import Positions
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import APPENDS, READS, Threads
 from kafkalite.system.loop.waiting import LogWatcher
+from kafkalite.system.shared_page import ARMED_MASK
+from kafkalite.system.wakeup import Interest
 
 READ_TURNS: Final = 3
 """Event loop iterations that a read waits for the index before a thread waits instead. Only a backup holds it long."""
+MAX_CHECKED_LOGS: Final = 250
+"""The event loop searches the journal for changes for about as long as lookups in this many logs would take."""
 
 
 class Broker:
@@ -50,7 +57,8 @@ class Broker:
         self.api_versions = api_versions
         self.engine = engine_of(store)
         self.threads = Threads()
-        self.watch = LogWatcher(self.engine.wakeup.sleeper, asyncio.get_running_loop())
+        self._changes = Changes(self.engine, self.engine.positions())
+        self.watch = LogWatcher(self.engine.wakeup.sleeper, asyncio.get_running_loop(), self._changed_logs)
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)
@@ -98,6 +106,25 @@ class Broker:
     def can_read(self) -> bool:
         """Return whether the event loop can read the index without blocking."""
         return self.engine.can_read_now()
+
+    def _changed_logs(self) -> Collection[int] | None:
+        """Return the logs that have changed since the last call. If the index is busy, the next call does."""
+        if not self.can_read():
+            return ()
+        try:  # a snapshot also notices scheduled records, and commits whose writer died before it published them
+            return self.engine.read(lambda snapshot: self._changes.take(snapshot.positions, MAX_CHECKED_LOGS))
+        except KafkaliteError:  # the waiting requests report it
+            return None
+
+    def is_woken(self, interest: Interest, since: Positions) -> Callable[[], bool]:
+        """Return a condition for `watch` that needs no lookup: a log has changed `since`, or a wake-up has arrived."""
+        calls = itertools.count()
+
+        def check() -> bool:
+            grown = None if next(calls) else Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
+            return grown is None or any(log_id & ARMED_MASK in interest.slots for log_id in grown)
+
+        return check
 
     def can_append_now(self) -> bool:
         """Return whether the event loop may try an append itself: it needs no flush, and overtakes no other batch."""

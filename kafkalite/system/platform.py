@@ -147,8 +147,8 @@ class Platform(Protocol):
     def listen(self, directory: int, name: str, access: FileAccess, /) -> Receiver:
         """Create an entry in a directory through which other processes can `notify`."""
 
-    def notify(self, directory: int, name: str, /) -> None:
-        """Make a `Receiver` readable, without blocking."""
+    def notify(self, directory: int, name: str, message: bytes, /) -> None:
+        """Send at most 512 bytes to a `Receiver`, without blocking. If it is full, it gets none of them."""
 
     # Processes
 

@@ -14,16 +14,16 @@ Little-endian, written without locks, each field by one store of at most eight b
                 yet (8), and its check value (8); then both once more. The two are written in turn, so a kill leaves one
                 of them intact
      192     8  schedule changes: incremented, under WRITE, when a record is scheduled before all others of its topic
-    1024   256  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 256 grows
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
+   12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
+                from the last one down, by the slots of their epochs
 
 A process that is the first to open the store creates the page and empties `run/`. If all processes were killed but the
 machine kept running, it copies the old page, because the last flush may have failed without a report. It also keeps the
 member files, because their confirmed positions are still to be committed. After a power failure it uses neither.
 """
 
-import contextlib
 import functools
 import operator
 from collections.abc import Callable
@@ -37,7 +37,9 @@ from kafkalite.system import disk
 LOCKS: Final = 7
 GROUPS: Final = 1024
 _EPOCHS: Final = 4096
-SIZE: Final = _EPOCHS + 8 * GROUPS
+_ARMED: Final = _EPOCHS + 8 * GROUPS
+ARMED_MASK: Final = 0x3FFF
+SIZE: Final = _ARMED + ARMED_MASK + 1
 EMPTY: Final = bytes(SIZE)
 FILE_NAME: Final = "page"
 _HOLDERS: Final = 64
@@ -48,8 +50,6 @@ _COUNT, _TOOK, _DUE, _ENDS = range(4)
 LONG_AGO: Final = 1
 """The due time of an abandoned flush."""
 _SCHEDULE: Final = 192
-_ARMED: Final = 1024
-ARMED_MASK: Final = 0xFF
 
 
 class Flushed(NamedTuple):
@@ -77,7 +77,7 @@ class SharedPage:
             finally:
                 disk.close(fd)
         self.armed = memoryview(self._map)[_ARMED : _ARMED + ARMED_MASK + 1]
-        """By log id modulo 256: 1 while a reader sleeps, perhaps on that log."""
+        """By log id modulo its size: 1 while a reader sleeps, perhaps on that log."""
         self._holders = memoryview(self._map)[_HOLDERS : _HOLDERS + 4 * LOCKS].cast("I")
         self.lock_file = self._words(_LOCK_FILE, 1)
         self._flush = self._words(_FLUSH, 7)
@@ -143,10 +143,13 @@ class SharedPage:
             return 0, 0
         return max(one if one ^ check == _CHECK else 0, other if other ^ other_check == _CHECK else 0), due_ns
 
-    def arm(self, log_id: int) -> None:
-        """Record that a reader is about to sleep until this log grows."""
-        with contextlib.suppress(ValueError):
-            self.armed[log_id & ARMED_MASK] = 1
+    def arm(self, log_id: int, count: int = 1) -> None:
+        """Record that a reader is about to sleep until one of `count` consecutive logs grows. They must not wrap."""
+        start = log_id & ARMED_MASK
+        try:
+            self.armed[start : start + count] = b"\1" * count
+        except ValueError:
+            return
 
     def disarm(self, log_id: int) -> bool:
         """Clear a log's byte, and return whether readers may be sleeping on this log. The caller wakes them.

@@ -1,15 +1,21 @@
 """Waiting until a log grows, across processes, without polling.
 
-A process that waits listens on an entry of `run/`: a named pipe, or on Windows a file with a UDP port. It sets the
-log's byte in the shared page, checks once more whether there are records, and sleeps for at most a second. A process
-that publishes reads the byte. Usually the byte is 0, and nothing else happens. If it is 1, the process clears it and
-notifies every entry of `run/`. The order makes sure that no wake-up is lost: listen, arm, check on one side; publish,
-disarm, notify on the other. The one-second limit covers writers that are killed in between.
+A reader that waits listens on an entry of `run/`: a named pipe, or on Windows a file with a UDP port. It sets its logs'
+bytes in the shared page (their *slots*), checks once more whether there are records, and sleeps for at most a second. A
+process that publishes reads the log's byte. Usually it is 0, and nothing else happens. If it is 1, the process clears
+it and sends the slot to the entries that may wait for it. The order makes sure that no wake-up is lost: listen, arm,
+check on one side; publish, disarm, notify on the other. The one-second limit covers writers that are killed in between.
+
+An entry's name is `PID-RANDOM-FILTER.wake`. The filter is four hexadecimal numbers: the first and last slot of its
+logs, a bit for each of these slots modulo 240, and the slot of its group. An event loop's entry has no filter. The loop
+gets every slot, and wakes the tasks that wait for it.
 """
 
 import contextlib
+import functools
 import select
 import sys
+from array import array
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
@@ -18,13 +24,52 @@ from kafkalite.errors import KafkaliteError
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.platform import Receiver, native
-from kafkalite.system.shared_page import SharedPage
+from kafkalite.system.shared_page import ARMED_MASK, SharedPage
 
 MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
+MAX_SLOTS: Final = 128
+"""A message is cut after this many slots, and a full pipe drops it. So a sleeper that reads as many checks all logs."""
 _SUFFIX: Final = ".wake"
+_FILTER_BITS: Final = 240
 
-Wait = Callable[[Iterable[int], Callable[[], bool], Deadline], object]
+
+class Interest:
+    """The logs that a reader waits for, and the epoch slot of its group. Reuse it: its cost grows with the logs."""
+
+    def __init__(self, log_ids: Iterable[int], group_slot: int | None = None) -> None:
+        self._logs = sorted({log_id & ARMED_MASK for log_id in log_ids})
+        self._group = [] if group_slot is None else [ARMED_MASK - group_slot]
+        self.slots = frozenset(self._logs + self._group)
+        self.runs: list[list[int]] = []
+        """The first slot and the length of each run of consecutive slots."""
+        for slot in self._logs + self._group:
+            if self.runs and sum(self.runs[-1]) == slot:
+                self.runs[-1][1] += 1
+            else:
+                self.runs.append([slot, 1])
+
+    @functools.cached_property
+    def filter(self) -> str:
+        """The filter in the name of an entry."""
+        logs = self._logs or [0]
+        bits = sum(1 << bit for bit in {slot % _FILTER_BITS for slot in self._logs})
+        return f"{logs[0]:x}.{logs[-1]:x}.{bits:x}.{(self._group or logs)[0]:x}"
+
+
+@functools.lru_cache(maxsize=1024)
+def _parse_filter(text: str) -> Callable[[int], object]:
+    """Return a function that tests a slot. An entry without a valid filter gets all."""
+    try:
+        first, last, bits, group = (int(number, 16) for number in text.removesuffix(_SUFFIX).split("."))
+    except ValueError:
+        return lambda _: True
+    return lambda slot: (first <= slot <= last and bits >> slot % _FILTER_BITS & 1) or slot == group
+
+
+NO_LOGS: Final = Interest(())
+
+Wait = Callable[[Interest, Callable[[], bool], Deadline], object]
 """Sleep until one of these logs grows and the function returns True, or the deadline passes, as `Wakeup.wait` does."""
 
 
@@ -40,41 +85,44 @@ class Wakeup:
 
         Without a free descriptor it wakes none: readers check for records themselves within `MAX_SLEEP`.
         """
-        sleepers = [log_id for log_id in log_ids if self.page.disarm(log_id)]
-        if sleepers:
+        slots = [log_id & ARMED_MASK for log_id in log_ids if self.page.disarm(log_id)]
+        if slots:
             with contextlib.suppress(OSError, ImportError, KafkaliteError):  # the commit has succeeded
-                self._notify_all()
+                self._send(slots)
 
-    def _notify_all(self) -> None:
+    def notify_groups(self, group_slots: Iterable[int]) -> None:
+        """Wake the members of the groups with these epoch slots."""
+        self.notify([ARMED_MASK - slot for slot in group_slots])
+
+    def _send(self, slots: list[int]) -> None:
         directory = self._directory
         if directory is None:
             return
         for name in disk.names_in(directory.fd):
-            if name.endswith(_SUFFIX):
+            if name.endswith(_SUFFIX) and any(map(_parse_filter(name.rpartition("-")[2]), slots)):
                 with contextlib.suppress(OSError, ValueError, KafkaliteError):  # it has just been removed
                     if native.is_running(int(name.partition("-")[0])):
-                        native.notify(directory.fd, name)
+                        native.notify(directory.fd, name, array("H", slots[:MAX_SLOTS]).tobytes())
                     else:
                         disk.unlink(Path(name), directory.fd)
 
-    def wait(self, log_ids: Iterable[int], ready: Callable[[], bool], deadline: Deadline) -> bool:
+    def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
-        logs = list(log_ids)
         if ready():
             return True
-        with contextlib.closing(self.sleeper()) as sleeper:
+        with contextlib.closing(self.sleeper(interest)) as sleeper:
             while True:
-                sleeper.arm(logs)
+                sleeper.arm(interest)
                 if ready():
                     return True
                 if deadline.passed():
                     return False
-                lifecycle.before_waiting(lambda: self.notify(logs))
+                lifecycle.before_waiting(lambda: self.notify(interest.runs[0][:1]))
                 sleeper.sleep(deadline.left())
 
-    def sleeper(self) -> "Sleeper":
+    def sleeper(self, interest: Interest | None = None) -> "Sleeper":
         """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
-        return Sleeper(self.page, self._directory)
+        return Sleeper(self.page, self._directory, "" if interest is None else interest.filter)
 
     def close(self) -> None:
         self._directory = None
@@ -96,11 +144,11 @@ class Sleeper:
     for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a receiver, it polls.
     """
 
-    def __init__(self, page: SharedPage, directory: disk.OpenFile | None) -> None:
+    def __init__(self, page: SharedPage, directory: disk.OpenFile | None, slot_filter: str) -> None:
         self._page = page
         self._directory = directory
         self._owner = disk.process_id()
-        self._name = f"{self._owner}-{disk.random_bytes(6).hex()}{_SUFFIX}"
+        self._name = f"{self._owner}-{disk.random_bytes(6).hex()}-{slot_filter}{_SUFFIX}"
         self.receiver: Receiver | None = None
         if directory is not None:
             with contextlib.suppress(OSError, ImportError):  # no room, or the process has dropped its privileges
@@ -111,10 +159,10 @@ class Sleeper:
         """The seconds after which to check again, with or without a wake-up."""
         return POLL_SLEEP if self.receiver is None else MAX_SLEEP
 
-    def arm(self, log_ids: Iterable[int]) -> None:
+    def arm(self, interest: Interest) -> None:
         """Request a wake-up when one of these logs grows."""
-        for log_id in log_ids:
-            self._page.arm(log_id)
+        for start, count in interest.runs:
+            self._page.arm(start, count)
 
     def sleep(self, seconds: float) -> None:
         """Sleep until a wake-up, for at most `seconds` and at most `max_sleep`."""
@@ -124,11 +172,13 @@ class Sleeper:
         elif is_readable(self.receiver.fileno(), seconds):
             self.drain()
 
-    def drain(self) -> None:
-        """Read the wake-ups that have arrived."""
+    def drain(self) -> list[int] | None:
+        """Read the wake-ups that have arrived. Return their slots, or None if some may be missing."""
+        received = b""
         with contextlib.suppress(BlockingIOError):
-            while self.receiver is not None and self.receiver.recv(4096):
-                pass
+            while self.receiver is not None and (message := self.receiver.recv(4096)):
+                received += message
+        return None if len(received) % 2 or len(received) >= 2 * MAX_SLOTS else array("H", received).tolist()
 
     def close(self) -> None:
         """Close the receiver and remove its name. A forked child leaves the name: it is the parent's."""

@@ -2,7 +2,7 @@
 
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
-records are delivered (`has_rest`).
+records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`).
 """
 
 from bisect import bisect_left
@@ -17,7 +17,9 @@ from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import PartitionReader
+from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
+from kafkalite.system.wakeup import Interest
 
 PART_RECORDS: Final = 1000
 """The maximum number of records in one part of a batch that is delivered in parts. Each part is a copy."""
@@ -33,11 +35,15 @@ class OwnedPartitions:
         self.readers: dict[int, PartitionReader] = {}
         self.positions: dict[int, int] = {}
         self.paused: set[int] = set()
-        self._turns: list[int] = []
+        self._pending = PendingLogs(engine)
+        self._turns = self._pending.turns
+        self._interest: tuple[set[int], Interest] | None = None
+        """The partitions that the last wait excluded, and what it waited for."""
 
     def _add(self, log_id: int, owner: Owner) -> None:
-        """Add a partition; the caller sets its position and its turn."""
+        """Add a partition; the caller sets its position."""
         topic, number = owner
+        self._interest = None
         reader = self.readers[log_id] = PartitionReader(self._engine, self._subscription.source(topic), number, 0)
         reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
 
@@ -63,7 +69,7 @@ class OwnedPartitions:
                 elif offset is None or offset > end:  # a user's commit, or lost records
                     offset = starts[log_id] = self._reset_offset(log_id, first, end)
                 self.go_to(log_id, offset)
-            self._turns[:0] = [topic.log_ids[number] for topic, number in reversed(owners)]
+                self._turns.move_to_end(log_id, last=False)
             for log_id, offset in starts.items():
                 member.record_seek(log_id, offset)
             if starts:
@@ -82,16 +88,18 @@ class OwnedPartitions:
 
     def drop(self, logs: Collection[int]) -> None:
         """Remove partitions that this member no longer owns."""
+        self._interest = None
         for log_id in logs:
+            self._pending.remove(log_id)
             self.readers.pop(log_id, None)
             self.positions.pop(log_id, None)
         self.paused.difference_update(logs)
-        self._turns = [log_id for log_id in self._turns if log_id not in logs]
 
     def go_to(self, log_id: int, offset: int) -> None:
         """Move a partition's position and its reader to an offset."""
         self.positions[log_id] = offset
         reader = self.readers[log_id]
+        self._pending.add((log_id,))
         reader.has_rest = False
         reader.log.seek(offset)
 
@@ -144,15 +152,20 @@ class OwnedPartitions:
         Call this only when `ready` finds nothing: it checks just the paused partitions. An end may be beyond the last
         stable offset, and the records of an open transaction in between cannot be read yet.
         """
-        return all(self.positions[log_id] >= ends.get(log_id, 0) for log_id in self.paused)
+        return all(self._is_at(log_id, ends) for log_id in self.paused)
 
-    def readable(self, ends: Mapping[int, int] | None) -> list[int]:
-        """Return the partitions that are neither paused nor at their end in `ends`."""
-        return [
-            log_id
-            for log_id in self._turns
-            if log_id not in self.paused and (ends is None or self.positions[log_id] < ends.get(log_id, 0))
-        ]
+    def interest(self, ends: Mapping[int, int] | None, group_slot: int) -> Interest:
+        """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`."""
+        excluded = self.paused.union(() if ends is None else (one for one in self.positions if self._is_at(one, ends)))
+        if self._interest is None or self._interest[0] != excluded:
+            self._interest = excluded, Interest(self.positions.keys() - excluded, group_slot)
+        return self._interest[1]
+
+    def _is_wanted(self, log_id: int, ends: Mapping[int, int] | None) -> bool:
+        return log_id not in self.paused and (ends is None or not self._is_at(log_id, ends))
+
+    def _is_at(self, log_id: int, ends: Mapping[int, int]) -> bool:
+        return self.positions[log_id] >= ends.get(log_id, 0)
 
     def has_next(self, log_id: int) -> bool:
         """Return whether a partition has a record. Raises `OffsetOutOfRangeError` if its position was removed."""
@@ -165,15 +178,24 @@ class OwnedPartitions:
     def ready(self, ends: Mapping[int, int] | None) -> int | None:
         """Return the next partition in turn that has a record before its end in `ends`, or None.
 
-        Skipped partitions move to the back of the queue, so that empty ones are not checked again for each record.
+        Skipped partitions move to the back of the queue, so that they are not checked again for each record.
         """
-        for index, log_id in enumerate(self._turns):
-            if log_id in self.paused or (ends is not None and self.positions[log_id] >= ends.get(log_id, 0)):
-                continue
-            if self.has_next(log_id):
-                if index:
-                    self._turns = self._turns[index:] + self._turns[:index]
+        turns = self._turns
+        if (log_id := next(iter(turns), None)) is not None and self._is_wanted(log_id, ends):
+            reader = self.readers[log_id]
+            if reader.has_rest or reader.log.has_looked_up():  # its turn continues
                 return log_id
+        self._engine.read(self._pending.update)
+        for _ in range(len(turns)):
+            log_id = next(iter(turns))
+            if not self._is_wanted(log_id, ends):
+                turns.move_to_end(log_id)
+            elif self.has_next(log_id):
+                return log_id
+            elif self.readers[log_id].log.is_undecided:
+                turns.move_to_end(log_id)
+            else:
+                del turns[log_id]
         return None
 
     def lost(self) -> list[int]:
@@ -207,9 +229,7 @@ class OwnedPartitions:
             self.positions[log_id] = reader.log.offset
             return None
         if not reader.log.has_looked_up():
-            turns = [*self._turns, log_id]
-            turns.remove(log_id)
-            self._turns = turns  # atomically: Ctrl-C must not leave the partition without a turn
+            self._turns.move_to_end(log_id)
         return columns
 
     def shortened(self, log_id: int, columns: Columns, count: int) -> Columns:

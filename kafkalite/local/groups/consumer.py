@@ -197,27 +197,27 @@ class LocalMember:
         has_partitions = bool(membership.owned) or membership.is_settled
         if (ends is not None and has_partitions and self._assignment.is_at(ends)) or deadline.passed():
             return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling
-        log_ids = self._assignment.readable(ends)
+        interest = self._assignment.interest(ends, membership.slot)
 
         def is_ready() -> bool:
             try:
                 has_event = self._listener.is_stopping() or membership.has_changed()
-                return has_event or any(map(self._assignment.has_next, log_ids))
+                return has_event or self._assignment.ready(ends) is not None
             except OffsetOutOfRangeError:  # `ready` handles it
                 return True
 
         membership.start_waiting()  # if `wait` raises, its caller sleeps, so the member stays waiting
         if self._config.wait is not None:
-            self._config.wait([*log_ids, membership.slot], is_ready, deadline)
+            self._config.wait(interest, is_ready, deadline)
             return True
         try:
-            self._engine.wakeup.wait([*log_ids, membership.slot], is_ready, deadline)
+            self._engine.wakeup.wait(interest, is_ready, deadline)
         finally:
             membership.stop_waiting()
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.notify([self.membership.slot])
+        self._engine.wakeup.notify_groups([self.membership.slot])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
         membership, assignment = self.membership, self._assignment

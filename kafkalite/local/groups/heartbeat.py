@@ -123,7 +123,7 @@ class HeartbeatService:
     def _maintain(self, member: Membership, now: int, catalog: int, *, is_late: bool) -> None:
         if catalog not in (member.catalog, member.announced_catalog):
             member.announced_catalog = catalog
-            self.engine.wakeup.notify([member.slot])
+            self.engine.wakeup.notify_groups([member.slot])
         if member.has_changed():
             member.interrupt()
         self._check_poll_interval(member, now, is_late=is_late)
@@ -218,7 +218,7 @@ class HeartbeatService:
         self.engine.decide(decide, timeout, waits=False)
         for stepped in all_stepped:
             stepped.settle(files)
-        self.engine.wakeup.notify(map(epoch_slot, groups))
+        self.engine.wakeup.notify_groups(map(epoch_slot, groups))
         for member in list(self._members):
             if member.group_id in groups:
                 groups.discard(member.group_id)

@@ -136,7 +136,7 @@ class Membership:
 
     @property
     def slot(self) -> int:
-        """The byte to arm in the shared page, so that a change of the group wakes this member."""
+        """The slot of the group's epoch in the shared page."""
         return self._slot
 
     def set_interrupt(self, interrupt: Callable[[], None]) -> None:
@@ -350,7 +350,7 @@ class Membership:
         self._engine.decide(decide, waits=False)
         stepped.settle(self._engine.member_files)
         if stepped.is_changed:
-            self._engine.wakeup.notify([self._slot])
+            self._engine.wakeup.notify_groups([self._slot])
         self.record_deadline(found[0].next_deadline(), seen)
         return found[0]
 

@@ -174,6 +174,11 @@ class LogReader:
         """Set the row of the next batch, which saves a lookup."""
         self._rows = [row]
 
+    @property
+    def is_undecided(self) -> bool:
+        """Whether it has stopped at an open transaction. Only a lookup notices that the transaction was abandoned."""
+        return self._undecided is not None
+
     def has_looked_up(self) -> bool:
         """Return whether the next batch's position is already known."""
         return bool(self._rows)

@@ -1,10 +1,12 @@
 """The reader of topics without a group: partitions take turns, one batch at a time.
 
+A partition that is followed, and was read to its end, has no turn until it changes (`PendingLogs`).
+
 A reader that follows whole topics also follows partitions that are added to them. Each lookup in the index notices a
 change of the catalog, and with it the new number of partitions.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from kafkalite.backend import Fetched, Source
@@ -13,10 +15,11 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.native import Columns, with_key
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
+from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import Interest, Wait
 
 T = TypeVar("T")
 
@@ -70,12 +73,20 @@ class LocalReader:
         self._follow = follow
         self._wait = wait
         self._select = select
-        self._readers = [PartitionReader(engine, source, *wanted) for source in sources for wanted in source.ranges]
+        self._readers: dict[int, PartitionReader] = {}
+        self._pending = PendingLogs(engine)
+        self._interest: Interest | None = None
+        self._add(PartitionReader(engine, source, *wanted) for source in sources for wanted in source.ranges)
         self._growing = [(source, len(source.ranges)) for source in sources if source.grows]
         """Topics that are followed as a whole, each with the number of partitions that are already followed."""
-        self._turn = 0
         self._taken: tuple[PartitionReader, int] | None = None
         """The partition whose batch was taken last, and the offset at which it was taken."""
+
+    def _add(self, readers: Iterable[PartitionReader]) -> None:
+        self._interest = None
+        for reader in readers:
+            self._readers[reader.log.log_id] = reader
+            self._pending.add((reader.log.log_id,))
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         self._taken = None
@@ -120,22 +131,36 @@ class LocalReader:
         while True:
             if self._growing and self._has_new_partitions():
                 self._add_partitions()
-            for _ in range(len(self._readers)):
-                turn = self._turn % len(self._readers)
-                reader = self._readers[turn]
-                if reader.is_finished() or (not reader.log.has_next() and not self._follow):
-                    del self._readers[turn]
-                elif reader.log.has_next():
-                    self._turn += 1
-                    return reader
-                else:
-                    self._turn += 1
+            if (reader := self._first_ready()) is not None:
+                self._pending.turns.move_to_end(reader.log.log_id)
+                return reader
             if self._growing and self._has_new_partitions():
                 continue
-            if not self._readers or (deadline is not None and deadline.passed()):
+            if not self._pending.logs or (deadline is not None and deadline.passed()):
                 raise StopIteration
             wait = self._wait or self._engine.wakeup.wait
-            wait([reader.log.log_id for reader in self._readers], self._has_more, deadline or Deadline(None))
+            self._interest = self._interest or Interest(self._readers)
+            wait(self._interest, self._has_more, deadline or Deadline(None))
+
+    def _first_ready(self) -> PartitionReader | None:
+        """Return the first partition in turn that has a batch, and remove those that are finished."""
+        pending, turns = self._pending, self._pending.turns
+        if self._follow and (len(turns) < len(pending.logs) or pending.changes.since is None):
+            self._engine.read(pending.update)
+        for _ in range(len(turns)):
+            log_id = next(iter(turns))
+            reader = self._readers[log_id]
+            is_finished = reader.is_finished()
+            if not is_finished and reader.log.has_next():
+                return reader
+            if is_finished or not self._follow:
+                pending.remove(log_id)
+                del self._readers[log_id]
+            elif reader.log.is_undecided:
+                turns.move_to_end(log_id)
+            else:
+                del turns[log_id]
+        return None
 
     def _has_new_partitions(self) -> bool:
         """Return whether the last lookup found partitions that are not followed yet."""
@@ -145,7 +170,7 @@ class LocalReader:
         """Follow new partitions from their beginning."""
         for number, (source, known) in enumerate(self._growing):
             count, start = source.topic.partition_count, source.topic.added_start_offset
-            self._readers += [PartitionReader(self._engine, source, added, start) for added in range(known, count)]
+            self._add(PartitionReader(self._engine, source, added, start) for added in range(known, count))
             self._growing[number] = (source, count)
 
     def _has_more(self) -> bool:
@@ -153,7 +178,7 @@ class LocalReader:
 
         Raises `StoreGoneError` if there will never be one: the store was deleted, or replaced by a backup.
         """
-        if any(reader.log.has_next() for reader in self._readers) or self._has_new_partitions():
+        if self._first_ready() is not None or self._has_new_partitions():
             return True
         self._engine.journal.segments.root.check_exists()
         return False

@@ -16,7 +16,7 @@ from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
-from kafkalite.local.share_groups.state import SharePartitionKey, ShareState, ShareStep
+from kafkalite.local.share_groups.state import PartitionScan, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, RecordSpan
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
@@ -28,7 +28,7 @@ from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import MemberFile, new_name
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import Interest, Wait
 
 MAX_LETTERS_PER_COMMIT: Final = 500
 EXHAUSTED: Final = "its last delivery was not accepted: it was released or rejected, it timed out, or its worker died"
@@ -58,7 +58,9 @@ class LocalShareMember:
         self._touched: set[SharePartitionKey] = set()
         """The partitions in which the member may hold locks."""
         self._held = HeldRecords()
-        self._turn = 0
+        self._caching: set[SharePartitionKey] = set()
+        """The partitions whose readers may have a batch."""
+        self._watched_count = 0
 
     def join(self) -> None:
         self._engine.check_open()  # a forked child reopens the store, with member files of its own
@@ -72,7 +74,7 @@ class LocalShareMember:
             raise
         self._file = file
         try:
-            self._state.start(self._all_keys())
+            self._watch()
         except BaseException:
             self.abandon()
             raise
@@ -120,6 +122,19 @@ class LocalShareMember:
 
     def _all_keys(self) -> list[SharePartitionKey]:
         """Return all partitions of the topics, including new ones."""
+        self._add_partitions()
+        return list(self._readers)
+
+    def _watch(self) -> None:
+        """Start reading the partitions that are new."""
+        self._add_partitions()
+        if self._watched_count != len(self._readers):
+            keys = list(self._readers)
+            self._state.start(keys)
+            self._state.watch(keys)
+            self._watched_count = len(keys)
+
+    def _add_partitions(self) -> None:
         for index, source in enumerate(self._config.sources):
             topic = self._engine.current(source.topic)
             count = topic.partition_count
@@ -128,36 +143,41 @@ class LocalShareMember:
                 key = self._keys.setdefault(_partition(new), new)  # another thread may be here too
                 self._readers.setdefault(key, SharePartitionReader(self._engine, key, source))
             self._partition_counts[index] = count
-        return list(self._readers)
 
     def _has_new_partitions(self) -> bool:
         counts = zip(self._config.sources, self._partition_counts, strict=True)
         return any(source.topic.partition_count > count for source, count in counts)
 
-    def _readable(self, ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
+    def _scan(self, ends: ShareEnds) -> tuple[PartitionScan, dict[SharePartitionKey, int] | None]:
+        """Scan the active partitions. Also return the offsets before which they are readable."""
+        keys = self._state.active(with_retries=ends is not None)
+        readable = self._readable(keys, ends)
+        return self._state.scan_partitions(keys, readable), readable
+
+    def _readable(self, keys: Iterable[SharePartitionKey], ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
         """Return these ends, lowered to the open transactions that the member has met recently."""
         now_ms = clock.boot_ms()
         first = {key: offset for key, (offset, until_ms) in list(self._undecided.items()) if until_ms > now_ms}
         if ends is None and not first:
             return None
         return {
-            key: min(MAX_OFFSET if ends is None else ends.get(partition, 0), first.get(key, MAX_OFFSET))
-            for partition, key in list(self._keys.items())
+            key: min(MAX_OFFSET if ends is None else ends.get(_partition(key), 0), first.get(key, MAX_OFFSET))
+            for key in keys
         }
 
     # Waiting
 
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
         """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited."""
-        keys = self._all_keys()
-        scan = self._state.scan_partitions(keys, self._readable(ends))
+        self._watch()
+        scan, _ = self._scan(ends)
         if scan.candidates:
             return True
         if (ends is not None and scan.is_finished) or deadline.passed():
             return False
-        log_ids = [key.log_id for key in keys]
-        if ends is not None:
-            log_ids.append(SHARE_LOG)  # only a wait for the end depends on what other members finish
+        interest = self._state.interest
+        if ends is not None:  # only a wait for the end depends on what other members finish
+            interest = Interest([*interest.slots, SHARE_LOG])
         seconds = deadline.timeout()
         if scan.recheck_ms is not None:
             seconds = min(deadline.left(), max(0, scan.recheck_ms - clock.boot_ms() + 1) / 1000)
@@ -165,16 +185,16 @@ class LocalShareMember:
         def is_ready() -> bool:
             if is_stopping():
                 return True
-            now = self._state.scan_partitions(keys, self._readable(ends))
+            now, _ = self._scan(ends)
             if now.candidates or (ends is not None and now.is_finished) or self._has_new_partitions():
                 return True
             return now.recheck_ms is not None and now.recheck_ms < (scan.recheck_ms or MAX_OFFSET) - 1
 
-        (sleep or self._engine.wakeup.wait)(log_ids, is_ready, Deadline(seconds))
+        (sleep or self._engine.wakeup.wait)(interest, is_ready, Deadline(seconds))
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.notify([key.log_id for key in list(self._readers)])
+        self._engine.wakeup.notify([source.topic.log_ids[0] for source in self._config.sources[:1]])
 
     # Exchanging
 
@@ -203,11 +223,10 @@ class LocalShareMember:
             with suppress(UnknownTopicError):  # raised after the acknowledgements are written
                 self._add_letters(step)
         if exchange.max_records:
-            keys = self._all_keys()
-            self._state.start(keys)
-            self._turn = (self._turn + 1) % len(keys)
-            step.ends = self._readable(exchange.ends)
-            step.candidates = self._state.scan_partitions(keys[self._turn :] + keys[: self._turn], step.ends).candidates
+            self._watch()
+            self._state.next_turn()
+            scan, step.ends = self._scan(exchange.ends)
+            step.candidates = scan.candidates
             self._touched.update(step.candidates)
         if exchange.is_last:
             step.leaves = list(self._touched)
@@ -238,6 +257,7 @@ class LocalShareMember:
             if max_bytes is not None and max_bytes <= 0 and exchange.acquired:
                 undelivered.setdefault(key, []).append(Acknowledgement(one.first, one.last, AcknowledgeType.RETURN))
                 continue
+            self._caching.add(key)
             result = self._readers[key].read(one, max_bytes)
             exchange.acquired += result.batches
             if self._config.dead_letter is not None:
@@ -253,8 +273,9 @@ class LocalShareMember:
             if found:
                 undelivered.setdefault(key, []).extend(found)
         if max_bytes is not None:
-            for key in self._touched.difference(step.candidates):
+            for key in self._caching.difference(step.candidates):
                 self._readers[key].clear()
+            self._caching = self._caching.intersection(step.candidates)
         if undelivered:
             self._commit(ShareStep(undelivered), exchange, waits=False)
         if failure is not None:

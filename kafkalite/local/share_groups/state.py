@@ -13,6 +13,9 @@ acknowledgement, it appends nothing to the journal and waits for no flush. Locks
 clock restarts with the next. A cleanly closed index keeps them, so locks with another boot id count as expired.
 
 An owner is a member's id (`membership`).
+
+A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
+first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
 """
 
 import struct
@@ -60,11 +63,13 @@ from kafkalite.local.share_groups.state_machine import (
     StoredSpan,
 )
 from kafkalite.storage import delayed, group_config, internal_logs
+from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock, disk
+from kafkalite.system.wakeup import NO_LOGS, Interest
 
 MAX_CANDIDATES: Final = 8
 """The number of partitions from which one step acquires records. This bounds the work under WRITE."""
@@ -191,6 +196,13 @@ class ShareState:
         """The share partitions in which the last acquisition resumed a retry, so that new records have their turn."""
         self._started: set[bytes] = set()
         """The share partitions that `start` has seen."""
+        self.interest = NO_LOGS
+        """The logs of the member's partitions."""
+        self._watched: dict[int, SharePartitionKey] = {}
+        self._pending = PendingLogs(engine)
+        self._retry_due_ms: dict[int, int] = {}
+        """By log id, for the partitions that only wait for a retry: when it is due, in ms since the Unix epoch."""
+        self._turn = 0
 
     def set_limits(self, max_delivery_count: int, acquire_timeout_ms: int) -> None:
         """Apply a changed group configuration to later steps."""
@@ -234,6 +246,36 @@ class ShareState:
 
     # Inspecting
 
+    def watch(self, keys: Iterable[SharePartitionKey]) -> None:
+        """Set the member's partitions, which are all active at first."""
+        watched, pending = {key.log_id: key for key in keys}, PendingLogs(self._engine)
+        pending.add(watched)
+
+        def replace(_: Snapshot) -> None:  # the threads of a process take their snapshots one at a time
+            self._watched, self._pending, self._retry_due_ms = watched, pending, {}
+
+        self._engine.read(replace)
+        self.interest = Interest(watched)
+
+    def active(self, *, with_retries: bool = False) -> list[SharePartitionKey]:
+        """Return the partitions that may have work, or `with_retries` unfinished records. The first one rotates."""
+
+        def update(snapshot: Snapshot) -> list[SharePartitionKey]:
+            self._pending.update(snapshot)
+            now_ms, retry_due_ms = MAX_OFFSET if with_retries else clock.now_ms(), self._retry_due_ms
+            if retry_due_ms and min(retry_due_ms.values()) <= now_ms:
+                self._pending.add([log_id for log_id, due_ms in retry_due_ms.items() if due_ms <= now_ms])
+                self._retry_due_ms = {log_id: due_ms for log_id, due_ms in retry_due_ms.items() if due_ms > now_ms}
+            return list(map(self._watched.__getitem__, self._pending.turns))
+
+        keys = self._engine.read(update)
+        at = self._turn % max(1, len(keys))
+        return keys[at:] + keys[:at]
+
+    def next_turn(self) -> None:
+        """Start the next acquisition at another partition."""
+        self._turn += 1
+
     def scan_partitions(
         self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None
     ) -> PartitionScan:
@@ -251,6 +293,8 @@ class ShareState:
                 is_finished = (
                     is_finished and not partition.unfinished(end) and not (retry and _has_retry(snapshot, key, end))
                 )
+                if not partition.spans and partition.start_offset >= snapshot.high_watermark(key.log_id):
+                    self._deactivate(key, retry, wall_ms)
                 is_due = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
                 end = min(end, partition.window_end(self._window(snapshot)))
                 if is_due or partition.is_available(end, now_ms, self._dead(partition)):
@@ -264,10 +308,19 @@ class ShareState:
                     deadlines.append(now_ms + retry.due_ms - wall_ms)
                 if partition.owners() - {self.owner}:  # a process may exit before its locks expire
                     deadlines.append(now_ms + PROBE_MS)
+            if self._retry_due_ms:
+                deadlines.append(now_ms + min(self._retry_due_ms.values()) - wall_ms)
             return is_finished
 
         is_finished = self._engine.read(scan)
         return PartitionScan(candidates, min(deadlines, default=None), is_finished)
+
+    def _deactivate(self, key: SharePartitionKey, retry: retries.Retry | None, wall_ms: int) -> None:
+        """Stop scanning a partition whose window is finished. Call this during the snapshot that shows it."""
+        if key.log_id in self._watched and (retry is None or retry.due_ms > wall_ms):
+            if retry is not None:
+                self._retry_due_ms[key.log_id] = retry.due_ms
+            self._pending.turns.pop(key.log_id, None)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
@@ -337,7 +390,8 @@ class ShareState:
     def renew(self, snapshot: WritableSnapshot, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
         """Extend the locks of these owners that have not expired. Locks are not in the journal."""
         now_ms = clock.boot_ms()
-        for key in keys:
+        locked = set(snapshot.locked_share_partitions(records.group_prefix(ShareSnapshot, self.group_id)))
+        for key in (one for one in keys if one.state_key in locked):
             locks = _locks_of(snapshot.share_locks(key.state_key))
             renewed = [
                 lock._replace(until_ms=now_ms + self._acquire_timeout_ms)

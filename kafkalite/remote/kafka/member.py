@@ -48,6 +48,7 @@ from kafkalite.remote.kafka.reader import (
 )
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import NO_LOGS
 
 SERVE_SECONDS: Final = 1.0
 MAX_POLL_INTERVAL_MS: Final = 86_400_000
@@ -364,7 +365,7 @@ class KafkaMember:
         self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
         self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
         if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
-            self._config.wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
+            self._config.wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
     def _has_fetched_all(self) -> bool:

@@ -26,7 +26,7 @@ from kafkalite.remote.failure import client_code, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import NO_LOGS, Wait
 
 T = TypeVar("T")
 
@@ -170,7 +170,7 @@ class KafkaReader:
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
             if not self._runs and self._follow and self._wait is not None:
-                self._wait((), bool, Deadline(0))  # lets asyncio notice a canceled task
+                self._wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         if self._needs_id_check and is_id_check_due(self._cluster, self._ids_checked_at):
             self._check_topic_ids()
         self._needs_id_check = False

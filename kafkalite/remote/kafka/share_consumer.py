@@ -21,7 +21,7 @@ from kafkalite.remote.kafka.cluster import CALL_SECONDS, KafkaCluster
 from kafkalite.remote.kafka.reader import run_of
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import NO_LOGS, Wait
 
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a canceled task are noticed."""
@@ -208,7 +208,7 @@ class KafkaShareMember:
         if messages:
             return True
         if sleep is not None and not deadline.passed():
-            sleep((), bool, Deadline(0))  # lets asyncio notice a canceled task
+            sleep(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         return not deadline.passed()
 
     def wake(self) -> None:

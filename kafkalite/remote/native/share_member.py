@@ -32,7 +32,7 @@ from kafkalite.protocol.extension import error_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, BrokerLink, ClusterConnection, Retries
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import NO_LOGS, Wait
 
 WAIT_SECONDS: Final = 0.2
 """The longest single wait for records. After it, `stop` and a canceled task are noticed."""
@@ -162,7 +162,7 @@ class ServerShareMember:
             if is_finished or deadline.passed():
                 return False
             if sleep is not None:
-                sleep((), bool, Deadline(0))  # lets asyncio notice a canceled task
+                sleep(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
     def _wait_once(self, ends: ShareEnds, deadline: Deadline) -> tuple[bool, bool]:

@@ -29,8 +29,12 @@ from kafkalite.server.logs.leader_epoch import UNSPECIFIED, epoch_error_code
 from kafkalite.server.logs.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, FetchRange
 from kafkalite.server.request_stream import SMALL_BYTES
 from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.storage.changes import Changes
+from kafkalite.storage.index.index import Positions
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS
+from kafkalite.system.wakeup import Interest
 
 FULL_FETCH_EPOCHS: Final = (0, -1)
 """Session epochs of a request that names all its partitions. Its session id does not matter."""
@@ -58,8 +62,8 @@ class _ReadResult(NamedTuple):
     size: int
     ends: Mapping[int, int]
     """The high watermark of each log. Empty if there is nothing to wait for."""
-    catalog: int
-    """The catalog epoch at the time of the read."""
+    positions: Positions
+    """The journal's positions before the read."""
 
 
 async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
@@ -105,7 +109,7 @@ def _requested_bytes(request: FetchRequest) -> int:
 
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
     broker = call.broker
-    epoch = broker.engine.positions().catalog
+    positions = broker.engine.positions()
     found = [one for topic in request.topics for one in _fetch_ranges(call, topic)]
     wanted = [one for one in found if isinstance(one, FetchRange)]
     reads_committed = request.isolation_level == READ_COMMITTED
@@ -119,7 +123,7 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
         ends = {
             one.topic.log_id(one.partition): batch.high_watermark for one, batch in zip(wanted, batches, strict=True)
         }
-    return _ReadResult(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, epoch)
+    return _ReadResult(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, positions)
 
 
 def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
@@ -139,19 +143,19 @@ def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
 
 async def _wait_for_change(broker: Broker, found: _ReadResult, deadline: Deadline) -> None:
     """Return when a log has grown, a topic was changed, or the deadline has passed."""
-    engine = broker.engine
+    changes, ends = Changes(broker.engine, found.positions), found.ends
+
+    def has_changed(snapshot: Snapshot) -> bool:
+        if snapshot.positions.catalog != found.positions.catalog:
+            return True
+        grown = changes.take(snapshot.positions, len(ends))
+        logs = ends if grown is None else filter(ends.__contains__, grown)
+        return any(snapshot.high_watermark(log_id) != ends[log_id] for log_id in logs)
 
     def is_different() -> bool:
-        if not broker.can_read():
-            return True  # this thread can wait for the index
-        return engine.read(
-            lambda snapshot: (
-                snapshot.positions.catalog != found.catalog
-                or any(snapshot.high_watermark(log_id) != end for log_id, end in found.ends.items())
-            )
-        )
+        return not broker.can_read() or broker.engine.read(has_changed)  # a thread can wait for the index
 
-    await broker.watch.until(list(found.ends), is_different, deadline)
+    await broker.watch.until(Interest(ends), is_different, deadline)
 
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:

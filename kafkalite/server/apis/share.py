@@ -6,7 +6,6 @@ request. WAIT acquires nothing and may use any connection, so acknowledgements n
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import count
 from typing import Any, Final
 
 from kafkalite.backend import (
@@ -193,17 +192,19 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
     member, ends, deadline = _attached(request, call).member, _ends(request), Deadline(_timeout(request))
     check = partial(member.wait, ends, Deadline(None), lambda: False, nothing_yet)
     while True:
+        await call.broker.until_readable()
+        since = call.broker.engine.positions()
         try:
             is_ready = await call.broker.threads.call(check, READS)
         except NothingYet as nothing:
-            log_ids, has_changed, seconds = nothing.log_ids, nothing.ready, nothing.deadline.left()
+            interest, has_changed, seconds = nothing.interest, nothing.ready, nothing.deadline.left()
         else:
             return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
-        if len(log_ids) > MAX_LOOP_PARTITIONS:  # let a thread check after any wake-up
-            has_changed = map(bool, count()).__next__
+        if len(interest.slots) > MAX_LOOP_PARTITIONS:  # let a thread check after any wake-up
+            has_changed = call.broker.is_woken(interest, since)
         with call.stream.cancelable():
             limit = Deadline(min(seconds, deadline.left()))
-            await call.broker.watch.until(log_ids, partial(_should_check, call, has_changed), limit)
+            await call.broker.watch.until(interest, partial(_should_check, call, has_changed), limit)
         if deadline.passed():
             return ShareResponse()
 

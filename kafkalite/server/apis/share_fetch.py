@@ -36,6 +36,7 @@ from kafkalite.server.groups.share_member import Acknowledgements, AcquiredParti
 from kafkalite.server.limits import Limits
 from kafkalite.server.logs.leader_epoch import NOT_LEADING
 from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.storage.index.index import Positions
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS
@@ -81,7 +82,7 @@ async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchRespo
         by_partition = {one: some for one, some in acknowledgements(request).items() if some}
         session = await _session(request, call, has_acknowledgements=bool(by_partition))
         refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
-        found = Acquisition({}, {}, (), {}, None)
+        found = Acquisition({}, {}, (), None)
         if request.share_session_epoch == CLOSE:
             await call.broker.share_groups.end(session)
         elif not request.is_renew_ack:
@@ -178,30 +179,35 @@ async def _acquire(request: ShareFetchRequest, session: ShareSession, call: Call
     max_records = min(request.max_records, MAX_RECORDS)
     take = partial(session.member.take, fills_batch=request.share_acquire_mode == BATCH_OPTIMIZED)
     while True:
+        await call.broker.until_readable()
+        since = call.broker.engine.positions()
         with call.stream.reserving(max_bytes) as size:
             found: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
         if call.stream.is_ended and session.stream is call.stream:  # otherwise the client has reconnected
             await call.broker.share_groups.end(session)
         if found.taken or deadline.passed():
             return found
-        await _wait_for_change(found, session, call, deadline)
+        await _wait_for_change(found, since, session, call, deadline)
 
 
-async def _wait_for_change(found: Acquisition, session: ShareSession, call: Call, deadline: Deadline) -> None:
+async def _wait_for_change(
+    found: Acquisition, since: Positions, session: ShareSession, call: Call, deadline: Deadline
+) -> None:
     """Return when there may be records, or the deadline has passed."""
     member, broker = session.member, call.broker
-    ends = {key: found.ends[key] for key in found.idle}
+    is_woken = broker.is_woken(member.interest, since)
 
     def is_different() -> bool:
         if not broker.can_read():
             return True  # a thread can wait for the index
-        return member.has_records(found.idle) if len(ends) <= MAX_LOOP_PARTITIONS else member.ends(ends) != ends
+        has_work = member.has_work(found, MAX_LOOP_PARTITIONS)
+        return is_woken() if has_work is None else has_work
 
     seconds = deadline.left()
     if found.recheck_ms is not None:
         seconds = min(seconds, max(0, found.recheck_ms - clock.boot_ms() + 1) / 1000)
     with call.stream.cancelable():
-        await broker.watch.until([key.log_id for key in ends], is_different, Deadline(seconds))
+        await broker.watch.until(member.interest, is_different, Deadline(seconds))
 
 
 async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:

@@ -167,7 +167,7 @@ class Migration:
             client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
             heartbeat_service(self._engine).add(client.membership)
-        self._engine.wakeup.notify([epoch_slot(group_id)])
+        self._engine.wakeup.notify_groups([epoch_slot(group_id)])
 
     def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
         """Replace the classic group's record with those of its members. Return their partitions."""

@@ -8,6 +8,7 @@ A Kafka client skips the records of a batch that it has not acquired. So batches
 records and aborted transactions, which the client would not see, are finished here.
 """
 
+import functools
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -31,6 +32,7 @@ from kafkalite.storage import group_config
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from kafkalite.system.member_file import MemberFile, new_name
+from kafkalite.system.wakeup import Interest
 
 PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
@@ -63,9 +65,8 @@ class Acquisition(NamedTuple):
 
     taken: Mapping[PartitionId, AcquiredPartition]
     errors: Mapping[PartitionId, KafkaliteError]
-    idle: Sequence[SharePartitionKey]
-    """Partitions that had no records."""
-    ends: Mapping[SharePartitionKey, int]
+    blocked: Collection[SharePartitionKey]
+    """Partitions whose records could not be acquired. They are tried again at `recheck_ms`."""
     recheck_ms: int | None
     """When a lock or a delay may end, in ms since boot."""
 
@@ -93,7 +94,8 @@ class ServedMember:
         self._keys: dict[PartitionId, SharePartitionKey] = {}
         self._holds: set[SharePartitionKey] = set()
         """The share partitions from which it has acquired records."""
-        self._turn = 0
+        self._watched: list[SharePartitionKey] = []
+        self._has_left = False
 
     @property
     def is_entered(self) -> bool:
@@ -134,7 +136,7 @@ class ServedMember:
             if isinstance(error, ConfigError):
                 raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
             raise
-        self._file = file
+        self._file, self._has_left, self._watched = file, False, []
 
     def group_epoch(self) -> int:
         """Return the group's current epoch."""
@@ -146,6 +148,7 @@ class ServedMember:
 
     def leave(self) -> None:
         """Leave the group, and keep the records: the client may still acknowledge them."""
+        self._has_left = True
         self._commit(ShareStep(is_last=True))
         self.raise_epoch()
 
@@ -214,10 +217,12 @@ class ServedMember:
         known, errors = self._find(find, partition_ids)
         keys = list(known.values())
         self._configure()
-        self._state.start(keys)
-        self._turn += 1
-        at = self._turn % max(1, len(keys))
-        keys = keys[at:] + keys[:at]
+        if keys != self._watched or self._has_left:  # a group without members may be reset
+            self._state.start(keys)
+            self._state.watch(keys)
+            self._watched = keys
+        self._state.next_turn()
+        keys = self._state.active()
         ends = self.ends(keys)
         survey = self._state.scan_partitions(keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
@@ -231,7 +236,7 @@ class ServedMember:
         candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
             recheck_ms = min(recheck_ms or MAX_OFFSET, clock.boot_ms() + PROBE_MS)
-        return Acquisition(taken, errors, [key for key in keys if key not in candidates], ends, recheck_ms)
+        return Acquisition(taken, errors, candidates, recheck_ms)
 
     def ends(self, keys: Collection[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the last stable offset of each partition, or with read_uncommitted its high watermark."""
@@ -245,9 +250,19 @@ class ServedMember:
             }
         )
 
-    def has_records(self, keys: Sequence[SharePartitionKey]) -> bool:
-        """Return whether one of these partitions has available records."""
-        return bool(self._state.scan_partitions(keys, self.ends(keys)).candidates)
+    @property
+    def interest(self) -> Interest:
+        """The logs of the last `take`."""
+        return self._state.interest
+
+    def has_work(self, found: Acquisition, max_partitions: int) -> bool | None:
+        """Return whether `take` would find more than it did, or None if more than `max_partitions` need a lookup."""
+        keys = [key for key in self._state.active() if key not in found.blocked]
+        if len(keys) > max_partitions:
+            return None
+        scan = self._state.scan_partitions(keys, self.ends(keys))
+        is_sooner = scan.recheck_ms is not None and scan.recheck_ms < (found.recheck_ms or MAX_OFFSET) - 1
+        return bool(scan.candidates) or is_sooner
 
     # Helpers
 
@@ -257,6 +272,7 @@ class ServedMember:
         """Return the share partitions, and errors for those that are forbidden or do not exist."""
         keys: dict[PartitionId, SharePartitionKey] = {}
         errors: dict[PartitionId, KafkaliteError] = {}
+        find = functools.cache(find)
         for partition_id in partition_ids:
             topic_id, partition = partition_id
             try:

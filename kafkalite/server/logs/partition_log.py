@@ -45,6 +45,7 @@ from kafkalite.server.logs import produce_rules
 from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.logs.transactions import TransactionalProducer, Transactions
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.storage.changes import Changes
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -194,6 +195,9 @@ class PartitionLogs:
         self._on_damage = on_damage
         self._converted = ConvertedBatches()
         self._read_aheads = _ReadAheads()
+        self._changes = Changes(engine)
+        self._at_end: dict[int, FetchedPartition] = {}
+        """By log id: the result of a fetch at the high watermark, until the log changes. Written during snapshots."""
         self.order = ProducerOrder()
         self.transactions = Transactions(engine)
 
@@ -279,13 +283,31 @@ class PartitionLogs:
         """
         outcomes: list[FetchedPartition | KafkaliteError] = []
         size = count = 0
-        for one in wanted:
+        try:
+            at_end = self._engine.read(self._unchanged, wanted)
+        except KafkaliteError:  # each partition reports it
+            at_end = [None] * len(wanted)
+        for one, known in zip(wanted, at_end, strict=True):
+            if known is not None and known.high_watermark == one.offset:
+                outcomes.append(known)
+                continue
             room = _FetchBudget(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
             outcomes.append(_outcome(self._fetch, one, room, reads_committed))
             if isinstance(outcomes[-1], FetchedPartition):
                 size += sum(map(len, outcomes[-1].batches))
                 count += len(outcomes[-1].batches)
         return outcomes
+
+    def _unchanged(self, snapshot: Snapshot, wanted: Sequence[FetchRange]) -> list[FetchedPartition | None]:
+        """Return what an earlier fetch found at the end of each partition, or None if it may have changed since."""
+        at_end = self._at_end
+        grown = self._changes.take(snapshot.positions, len(at_end))
+        for log_id in list(at_end) if grown is None else grown:
+            at_end.pop(log_id, None)
+        return [
+            at_end.get(one.topic.log_ids[one.partition]) if 0 <= one.partition < len(one.topic.log_ids) else None
+            for one in wanted
+        ]
 
     def _fetch(self, wanted: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
         log_id = wanted.topic.log_id(wanted.partition)
@@ -369,7 +391,10 @@ class PartitionLogs:
                 if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
-            return FetchedPartition((), start, end, stable_end), rows
+            found = FetchedPartition((), start, end, stable_end)
+            if wanted.offset == stable_end == end:
+                self._at_end[log_id] = found
+            return found, rows
 
         return self._engine.read(find)
 

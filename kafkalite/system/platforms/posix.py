@@ -234,9 +234,9 @@ def listen(directory: int, name: str, access: FileAccess) -> Fifo:
     return fifo
 
 
-def notify(directory: int, name: str) -> None:
+def notify(directory: int, name: str, message: bytes) -> None:
     with contextlib.closing(Fifo(directory, name)) as fifo:
-        fifo.send(b"\0")
+        fifo.send(message)
 
 
 # Processes

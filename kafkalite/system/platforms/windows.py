@@ -419,14 +419,14 @@ def listen(directory: int, name: str, _access: FileAccess) -> "socket.socket":
     return receiver
 
 
-def notify(directory: int, name: str) -> None:
+def notify(directory: int, name: str, message: bytes) -> None:
     import socket  # noqa: PLC0415  (as above)
 
     with open(open_file(Path(name), os.O_RDONLY, 0, directory), "rb") as file:
         port = int.from_bytes(file.read(2))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
-        sender.sendto(b"\0", ("127.0.0.1", port))
+        sender.sendto(message, ("127.0.0.1", port))
 
 
 # Processes

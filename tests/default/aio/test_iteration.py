@@ -180,7 +180,7 @@ async def test_wakeup_is_not_lost_while_the_index_is_locked(path: Path) -> None:
             await soon(lambda: sockets(store) != [])
             await topic.append(b"1")
             with held_elsewhere(engine_of(store._sync).index.reading):  # while the follower wakes
-                store._context.watch().wake_all()
+                store._context.watch().wake()
                 await turns(5)
             assert (await follow).value == b"1"  # type: ignore[attr-defined]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.system import locks
-from kafkalite.system.shared_page import GROUPS, SIZE, Flushed, SharedPage, epoch_slot
+from kafkalite.system.shared_page import ARMED_MASK, GROUPS, SIZE, Flushed, SharedPage, epoch_slot
 
 
 @pytest.fixture
@@ -130,7 +130,7 @@ def test_any_log_has_a_byte(pages: tuple[SharedPage, SharedPage], log_id: int) -
 
 def test_slot_collisions_cause_only_spurious_wakeups(pages: tuple[SharedPage, SharedPage]) -> None:
     pages[0].arm(16)
-    assert pages[0].disarm(16 + 256)
+    assert pages[0].disarm(16 + ARMED_MASK + 1)
 
 
 def test_without_a_directory_there_is_private_memory() -> None:

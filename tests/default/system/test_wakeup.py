@@ -13,7 +13,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.system import disk, wakeup
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage
-from kafkalite.system.wakeup import Wakeup
+from kafkalite.system.wakeup import Interest, Wakeup
 from tests.kit.faults import Injector, failing
 
 PATIENCE = 60.0
@@ -45,7 +45,7 @@ class Sleeper:
         assert self._asleep.wait(PATIENCE)
 
     def _run(self, wakeup: Wakeup, log_ids: list[int]) -> None:
-        self.answers.append(wakeup.wait(log_ids, self._ready, Deadline(PATIENCE)))
+        self.answers.append(wakeup.wait(Interest(log_ids), self._ready, Deadline(PATIENCE)))
 
     def _ready(self) -> bool:
         self.looks += 1
@@ -83,12 +83,12 @@ def test_lost_notification_delays_by_at_most_a_second(
 
 
 def test_wait_returns_at_once_when_ready(wakeups: tuple[Wakeup, Wakeup]) -> None:
-    assert wakeups[0].wait([16], lambda: True, Deadline(0))
+    assert wakeups[0].wait(Interest([16]), lambda: True, Deadline(0))
 
 
 def test_wait_times_out(wakeups: tuple[Wakeup, Wakeup]) -> None:
-    assert not wakeups[0].wait([16], lambda: False, Deadline(0))
-    assert not wakeups[0].wait([16], lambda: False, Deadline(0.02))
+    assert not wakeups[0].wait(Interest([16]), lambda: False, Deadline(0))
+    assert not wakeups[0].wait(Interest([16]), lambda: False, Deadline(0.02))
 
 
 def test_notify_without_waiters_does_nothing(wakeups: tuple[Wakeup, Wakeup]) -> None:
@@ -183,7 +183,7 @@ def test_notify_without_a_free_descriptor_is_no_error(
 def test_without_a_directory_it_polls() -> None:
     alone = Wakeup(None, SharedPage(None))
     looks = iter([False, False, False, True])
-    assert alone.wait([1], lambda: next(looks), Deadline(PATIENCE))
+    assert alone.wait(Interest([1]), lambda: next(looks), Deadline(PATIENCE))
     alone.close()
 
 

@@ -1,0 +1,94 @@
+"""Which logs have changed since a reader last checked, so that it needs no lookup in the others.
+
+The journal is the record of changes: each frame between two published positions names a log that has grown. So writers
+keep no extra state, and a writer that was killed, a replica and a read-only process need no special handling. Topics
+are deleted, expanded and trimmed by records of the catalog, which count as a change of every log. So does a new
+segment, and a run of frames that would take longer to read than a lookup in each of the reader's logs.
+"""
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from kafkalite.errors import CorruptRecordError
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index.index import Positions
+from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.snapshot import Snapshot
+
+FRAMES_PER_LOG: Final = 16
+"""Reading this many frame headers takes about as long as one lookup."""
+READ_BYTES: Final = 4096
+
+
+class Changes:
+    """A position in the journal, which advances with each call of `take`."""
+
+    def __init__(self, engine: Engine, since: Positions | None = None) -> None:
+        self._engine = engine
+        self.since = since
+
+    def peek(self, now: Positions, log_count: int) -> Collection[int] | None:
+        """Return the logs that have grown, in order, or None if any of the caller's `log_count` may have."""
+        since = self.since
+        if since is None or since.catalog != now.catalog:
+            return None
+        position, end = since.published, now.published
+        if segment.number_of(position) != segment.number_of(end):
+            return None
+        grown: dict[int, None] = {}
+        data, start = b"", position
+        for _ in range(FRAMES_PER_LOG * log_count):
+            if position >= end:
+                break
+            if position + frame.HEADER_SIZE > start + len(data):
+                try:
+                    size = max(frame.HEADER_SIZE, min(end - position, READ_BYTES))
+                    data, start = self._engine.journal.read(position, size), position
+                except CorruptRecordError:
+                    return None
+            magic, _, _, _, log_id, length, _, _ = frame.HEAD.unpack_from(data, position - start)
+            if magic != frame.MAGIC:
+                return None
+            grown[log_id] = None
+            position += frame.padded_size(length)
+        return grown if position == end else None
+
+    def take(self, now: Positions, log_count: int) -> Collection[int] | None:
+        """Like `peek`, and advance to `now`."""
+        grown = self.peek(now, log_count)
+        self.since = now
+        return grown
+
+
+class PendingLogs:
+    """A reader's logs, and in `turns` those that may have something to read.
+
+    The reader removes a log from `turns` when a lookup finds nothing, and `update` puts it back when it changes. Each
+    change is a single call of `turns`, so Ctrl-C never leaves a log without its turn.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.changes = Changes(engine)
+        self.logs: dict[int, None] = {}
+        self.turns: OrderedDict[int, None] = OrderedDict()
+
+    def add(self, log_ids: Iterable[int]) -> None:
+        """Add logs at the end of the queue. Call this also for a log whose reader has moved back."""
+        for log_id in log_ids:
+            self.logs[log_id] = self.turns[log_id] = None
+
+    def remove(self, log_id: int) -> None:
+        self.turns.pop(log_id, None)
+        self.logs.pop(log_id, None)
+
+    def update(self, snapshot: Snapshot) -> None:
+        """Give a turn to the logs that have changed. They come first, because they have been passed over."""
+        logs, turns = self.logs, self.turns
+        if len(turns) < len(logs):
+            grown = self.changes.peek(snapshot.positions, len(logs))
+            for log_id in reversed(list(logs if grown is None else grown)):
+                if log_id in logs and log_id not in turns:
+                    turns[log_id] = None
+                    turns.move_to_end(log_id, last=False)
+        self.changes.since = snapshot.positions
