@@ -2,7 +2,6 @@
 
 from kafkalite.storage.cleaner.scheduler import scheduler_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import clock
 
 
 def start_cleaner(engine: Engine) -> None:
@@ -11,9 +10,7 @@ def start_cleaner(engine: Engine) -> None:
         scheduler_of(engine).start(engine, _expire_groups)
 
 
-def _expire_groups(engine: Engine) -> None:
-    minutes = engine.settings()["offsets_retention_minutes"]
-    if minutes >= 0:
-        from kafkalite.local.groups.admin import delete_unused  # noqa: PLC0415  (slow to import, and off by default)
+def _expire_groups(engine: Engine, oldest_ms: int) -> int:
+    from kafkalite.local.groups.admin import delete_unused  # noqa: PLC0415  (slow to import, and off by default)
 
-        delete_unused(engine, clock.now_ms() - 60_000 * minutes)
+    return delete_unused(engine, oldest_ms)

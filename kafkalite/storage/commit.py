@@ -28,6 +28,7 @@ leaves the queue, so committing it again after an error appends it only once.
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import lmdb
@@ -40,7 +41,7 @@ from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import index, key_index, secondary
+from kafkalite.storage.index import index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
 from kafkalite.storage.journal import frame, segment
@@ -128,7 +129,7 @@ class _Group:
         self.internal_rows: list[tuple[bytes, bytes | None]] = []
         """The rows that records of the internal logs set."""
         self.changes: list[Change] = []
-        """What `decide` wrote into the transaction."""
+        """What was written into the transaction already: by `decide`, and for copies."""
         self.begin(NOWHERE)
 
     def begin(self, before: tuple[int, ...]) -> None:
@@ -149,7 +150,7 @@ class _Group:
     def resume(self) -> None:
         """Continue where the last transaction ended."""
         self.tail = self.start = self.position
-        if self.rows:  # also without buffers: a roll leaves rows when its batch turns out to be a duplicate
+        if self.rows or self.buffers:  # a roll before a duplicate batch leaves only rows; copies leave only buffers
             self.buffers.clear()
             self.internal_rows.clear()
             self.rows.clear()
@@ -341,13 +342,11 @@ class Committer:
     def _refresh(self, transaction: lmdb.Transaction) -> None:
         """Read where the journal ends, and what other processes changed since the last read."""
         positions = index.read_positions(transaction)
-        self._producers.clear()  # the cleaner forgets idle ones, and appends nothing
-        if self._group.position != positions.tail or len(self._ends) >= CACHED_LOGS:
-            self._ends.clear()
+        self._producers.clear()  # even if nothing was appended: the cleaner forgets idle producers
+        self._ends.clear()  # and it removes the marks of changed logs
         if positions.flush_failed:
             raise flush_failed(positions)
         if positions.catalog != self._settings_epoch:
-            self._ends.clear()
             self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
             self.publishes_at_once = self.settings["durability"] != "commit"
             self._settings_epoch = positions.catalog
@@ -442,7 +441,7 @@ class Committer:
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
-            offset, latest = ends.get(log_id) or index.log_end(transaction, log_id)
+            offset, latest = ends.get(log_id) or _begin_log(transaction, log_id, rows)
             if producer_id >= 0:
                 repeated = self._check_sequence(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
                 if repeated is not None:
@@ -487,10 +486,10 @@ class Committer:
         group.batches += len(buffers) // 3
         group.records += records
 
-    def _add_copies(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:  # noqa: ARG002  (as `_add`)
-        """Add copies to the group, and the rows that replace those of the copied batches."""
+    def _add_copies(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:
+        """Add copies to the group, and replace the rows of the copied batches."""
         assert isinstance(operation, Relocation)
-        last = operation.copies[-1]
+        last, by_log = operation.copies[-1], dict[int, list[tuple[int, BatchRow]]]()
         for copy in operation.copies:
             log_id, batch, base_offset, era, replaced = copy
             flags = frame.RELOCATED | (frame.COMMIT if copy is last else 0)
@@ -499,10 +498,12 @@ class Committer:
             )
             size = batch.size
             group.buffers += (head, batch.payload, frame.PADDING[size & 7])
-            group.rows += [(_pack_batch_key(index.BATCH, log_id, row.last_offset), None) for row in replaced[:-1]]
             row = replaced[-1]._replace(position=group.position, length=size, is_copy=True)
-            group.rows.append((_pack_batch_key(index.BATCH, log_id, row.last_offset), row.encode()))
+            by_log.setdefault(log_id, []).append((base_offset, row))
             group.position += frame.padded_size(size)
+        for log_id, copies in by_log.items():
+            group.changes.append(partial(ledger.replace_batches, log_id=log_id, copies=copies))
+            group.changes[-1](transaction)
         operation.end = group.position
 
     def _check_sequence(
@@ -542,6 +543,8 @@ class Committer:
             else:
                 put(key, value)
         if group.internal_rows:
+            if group.catalog != self._settings_epoch:
+                ledger.mark_affected(transaction, group.internal_rows)
             secondary.write(transaction, group.internal_rows)
         if self.publishes_at_once:
             group.published = end
@@ -562,6 +565,12 @@ class Committer:
         for change in group.changes:
             change(transaction)
         self._put(transaction, group)
+
+
+def _begin_log(transaction: lmdb.Transaction, log_id: int, rows: _Rows) -> tuple[int, int]:
+    """Return the end of a log that the committer does not remember, and add the row that marks it as changed."""
+    rows += ledger.mark(transaction, log_id)
+    return index.log_end(transaction, log_id)
 
 
 def _append_failed(error: OSError) -> Exception:

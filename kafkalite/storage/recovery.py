@@ -44,7 +44,7 @@ from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
-from kafkalite.storage.index import index, key_index, secondary
+from kafkalite.storage.index import index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.storage.index.producers import next_state, state_with_copy
 from kafkalite.storage.index.stale_rows import StaleRows
@@ -366,6 +366,7 @@ class Derivation:
         while next_key:
             next_key = self._target.write(self._delete_old_states, starts, next_key)
         secondary.rebuild(self._target)
+        self._target.write(ledger.mark_all)
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
         """Correct the rows for what was removed; return the log start offsets."""
@@ -440,7 +441,7 @@ class Derivation:
 
 def _delete_changing_rows(transaction: lmdb.Transaction) -> None:
     """Delete from a checkpoint the rows that may still change."""
-    for table in (*CATALOG_TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
+    for table in (*CATALOG_TABLES, *ledger.TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
         for key, _ in list(index.rows(transaction, table)):
             transaction.delete(key)
 

@@ -2,13 +2,18 @@
 
 A cleaning has five steps. It can be stopped after any write; the next cleaning continues.
 
-    1  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
+    1  changes     for each log that has changed, deletes the index rows of removed batches, counts the new ones, and
+                   records when steps 2 and 3 are due (`changed_logs`). It is repeated after each of the next steps
+    2  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
                    (`retention`). Removes the groups that have been unused for `offsets_retention_minutes`
-    2  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
-    3  rows        deletes the index rows of removed batches, a few in each transaction
+    3  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
     4  segments    moves live batches out of segments that are mostly dead, and frees the dead ones (`segment_space`)
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
+
+A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
+reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
+expiration period, so a row is read about that often after its last use, and expires that much late at most.
 
 `storage.cleaner.scheduler` decides when a regular cleaning is due. A failure is logged, and affects neither other
 partitions nor later cleanings.
@@ -21,9 +26,15 @@ held for one small transaction at a time.
 
 import contextlib
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
+import lmdb
+import msgpack
+
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -38,12 +49,12 @@ from kafkalite.log import log
 from kafkalite.model import Progress
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.cleaner import compaction, published
+from kafkalite.storage.cleaner import changed_logs, compaction, published
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
-from kafkalite.storage.cleaner.retention import apply_retention, cleanable_topics
-from kafkalite.storage.cleaner.segment_space import delete_rows, free_segments
+from kafkalite.storage.cleaner.retention import apply_retention, limits
+from kafkalite.storage.cleaner.segment_space import free_segments
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
 
@@ -54,6 +65,12 @@ PAUSE_FACTOR: Final = 9
 """A cleaning that is not yet due waits at least this many times the duration of the last one."""
 MAX_INLINE_ROWS: Final = 100_000
 """Maximum number of index rows to process while a caller waits: a few tenths of a second."""
+SWEEPS: Final = 16
+SMALL_TABLE_ROWS: Final = 100
+"""A table with at most this many rows is swept in every cleaning."""
+WARNING_PERIOD_MS: Final = 86_400_000
+"""The period for the sweeps that find groups whose unread records were removed."""
+SWEPT: Final = ledger.MEMOS + b"swept"
 
 
 # A store
@@ -78,12 +95,18 @@ class CompactReport(NamedTuple):
 class Cleaner:
     """Cleans one store. One per engine: see `scheduler.cleaner_of`."""
 
-    def __init__(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
+    def __init__(self, engine: Engine, expire_groups: Callable[[Engine, int], int]) -> None:
         self._engine = weakref.ref(engine)
         self._expire_groups = expire_groups
         self.has_deferred = False
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._warned: set[tuple[str, str]] = set()
+        self.cleaned_ms = 0
+        """When this process last began a cleaning that it completed."""
+        self._swept: dict[str, int] = {}
+        """When each large table was last swept."""
+        self._removed: dict[str, dict[int, int]] = {}
+        """By topic and partition, the starts that retention has set since the offsets were last swept."""
         self._was_blocked = False
         self._paused_until = 0.0
         self._reset()
@@ -108,13 +131,11 @@ class Cleaner:
             self._thread.after(0, self._run_if_any_expires)
 
     def _run_if_any_expires(self) -> None:
-        """Clean only if some topic expires records; otherwise the gain does not justify slowing down appends."""
+        """Clean only if records may have expired; otherwise the gain does not justify slowing down appends."""
         engine = self._engine()
         with contextlib.suppress(ClosedError, StoreBusyError):
             # Under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
-            if engine is not None and engine.locks.write.holding(
-                DEFAULT_TIMEOUT, lambda: any(cleanable_topics(engine))
-            ):
+            if engine is not None and engine.locks.write.holding(DEFAULT_TIMEOUT, _may_have_work, engine):
                 self._run_once()
 
     def free_space(self) -> None:
@@ -187,6 +208,10 @@ class Cleaner:
         with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
             self._is_pending = False
             started_ms, report = clock.now_ms(), CompactReport()
+            with engine.reading, engine.snapshot() as transaction:
+                for name, swept_ms in (ledger.memo(transaction, SWEPT) or {}).items():
+                    self._swept[name] = max(swept_ms, self._swept.get(name, 0))
+                last_tail = index.cleaned(transaction, CATALOG_LOG).end
             try:
                 if not engine.is_following:
                     report = self._remove(engine, force, progress)
@@ -194,14 +219,29 @@ class Cleaner:
                 self._free(engine)
                 raise
             freed = self._free(engine)
-            expire_producers(engine)
-            with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
-                engine.locks.write.holding(DEFAULT_TIMEOUT, _record_cleaning, engine, started_ms)
+            self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
+            self.cleaned_ms = started_ms
+            if engine.positions().tail != last_tail:
+                with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
+                    engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
         return report._replace(freed_bytes=freed)
+
+    def _record(self, transaction: lmdb.Transaction) -> None:
+        """Record the last cleaning for other processes."""
+        index.set_cleaned(
+            transaction, CATALOG_LOG, index.Cleaned(index.read_positions(transaction).tail, self.cleaned_ms)
+        )
+        transaction.put(SWEPT, msgpack.packb(self._swept))
+
+    def _sweep(self, engine: Engine, name: str, period_ms: int, sweep: Callable[[Engine, int], int]) -> None:
+        """Call `sweep` with the time a period ago, if that is due. It returns the number of rows that it has read."""
+        now_ms = clock.now_ms()
+        is_due = period_ms >= 0 and not 0 <= now_ms - self._swept.get(name, -period_ms) < period_ms // SWEEPS
+        if is_due and sweep(engine, now_ms - period_ms) > SMALL_TABLE_ROWS:
+            self._swept[name] = now_ms
 
     def _free(self, engine: Engine) -> int:
         """Free the rows and segments of removed records; return the freed bytes."""
-        delete_rows(engine)
         space, path = free_segments(engine), engine.place.path
         if space.blocked:
             self._defer(RETRY_SECONDS)
@@ -222,18 +262,30 @@ class Cleaner:
 
     def _remove(self, engine: Engine, force: bool, progress: Progress | None) -> CompactReport:
         """Run the steps that append to the journal."""
-        topics, problems = list(cleanable_topics(engine)), list[str]()
-        removed, old, superseded = dict[str, Mapping[int, int]](), 0, 0
-        for topic in topics:
+        changed_logs.update(engine)
+        problems, old, superseded = list[str](), 0, 0
+        for topic, due in _due_logs(engine):
             with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
-                removed[topic.name], count = apply_retention(engine, topic)
+                starts, count = apply_retention(engine, topic, due)
                 old += count
-        if old:
-            self._warn(engine, removed)
+                if count:
+                    self._removed.setdefault(topic.name, {}).update(starts)
+        if self._removed:
+            self._sweep(engine, "offsets", WARNING_PERIOD_MS, self._warn)
         with self._isolated("unused groups and transactional ids are not removed", problems):
-            self._expire_groups(engine)
-            expire_transactional_ids(engine)
-        logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
+            settings = engine.settings()
+            self._sweep(engine, "groups", 60_000 * settings["offsets_retention_minutes"], self._expire_groups)
+            self._sweep(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
+        if force:
+            rows = published.table(engine, index.TOPICS)
+            topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), -1) for key, value in rows]
+            changed_logs.sweep_keys(
+                engine, (one for topic in topics if topic.settings["key_index"] for one in topic.log_ids)
+            )
+            logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
+        else:
+            changed_logs.update(engine)
+            logs = [(topic, *one) for topic, due in _due_logs(engine) if topic.is_compacted for one in due.items()]
         for done, (topic, number, log_id) in enumerate(logs):
             if progress is not None:
                 progress(done, len(logs))
@@ -257,10 +309,12 @@ class Cleaner:
                 self._warned.add((consequence, ""))
                 log().warning("%s", problems[-1], exc_info=is_bug)
 
-    def _warn(self, engine: Engine, removed: Mapping[str, Mapping[int, int]]) -> None:
-        """Log the groups that had not read removed records. `removed` has the partitions' new starts by topic."""
+    def _warn(self, engine: Engine, _oldest_ms: int) -> int:
+        """Log the groups that had not read removed records; return the number of committed offsets."""
         prefix = internal_logs.state_key(internal_logs.OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2))
+        removed, self._removed, count = self._removed, {}, 0
         for key, value in published.table(engine, prefix):
+            count += 1
             found = decode(internal_logs.OFFSETS_LOG, key[2:], value)
             if not isinstance(found, OffsetCommit) or (found.topic, found.group_id) in self._warned:
                 continue
@@ -272,7 +326,29 @@ class Cleaner:
                     "%d to %d): it continues according to auto_offset_reset; increase retention_ms or retention_bytes",
                     found.group_id, found.topic, found.partition, found.offset, start - 1,
                 )  # fmt: skip
+        return count
 
 
-def _record_cleaning(engine: Engine, time_ms: int) -> None:
-    engine.index.write(index.set_cleaned, CATALOG_LOG, index.Cleaned(time_ms=time_ms))
+def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
+    """Return the topics in which retention or compaction has work, each with those logs by partition."""
+    now_ms, found = clock.now_ms(), dict[bytes, tuple[TopicState, dict[int, int]]]()
+    rows = (ledger.DUE_KEY.unpack(key) for key, _ in published.table(engine, ledger.DUE))
+    topic = None
+    for log_id in sorted(log_id for _, _, log_id in takewhile(lambda row: row[1] <= now_ms, rows)):
+        if topic is None or not topic.has_log(log_id):
+            with engine.reading, engine.snapshot() as transaction:
+                topic = ledger.owner(transaction, log_id)
+        if topic is not None:  # its logs have ascending ids
+            found.setdefault(topic.topic_id, (topic, {}))[1][bisect_left(topic.log_ids, log_id)] = log_id
+    return list(found.values())
+
+
+def _may_have_work(engine: Engine) -> bool:
+    """Return whether a log is due, or one with a retention or compaction may have changed."""
+    with engine.reading, engine.snapshot() as transaction:
+        first, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
+        changed = [key for key, _ in islice(index.rows(transaction, ledger.CHANGED), SMALL_TABLE_ROWS + 1)]
+        if len(changed) > SMALL_TABLE_ROWS or (first and ledger.DUE_KEY.unpack(first)[1] <= clock.now_ms()):
+            return True
+        topics = (ledger.owner(transaction, int.from_bytes(key[1:])) for key in changed)
+        return any(topic.is_compacted or max(limits(topic)) >= 0 for topic in topics if topic)

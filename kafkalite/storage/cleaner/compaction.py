@@ -9,7 +9,8 @@ wherever the cleaner is stopped.
 
 tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
-                then all older records of its key are gone.
+                then all older records of its key are gone. Tombstones cause a compaction only `delete_retention_ms`
+                after the last one, so with steady deletes each may stay up to twice that long.
 transactions    Compaction ends before the first open transaction. Before that, committed records become plain
                 ones. Aborted records and control batches are removed.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
@@ -31,6 +32,8 @@ from dataclasses import dataclass, field
 from itertools import chain, compress, takewhile
 from typing import Any, Final, NamedTuple
 
+import lmdb
+
 from kafkalite.config import KIB, MIB
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records import batch, compression, control, native
@@ -46,10 +49,10 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage.cleaner import published
+from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
@@ -315,10 +318,36 @@ def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, force: 
     has compacted all batches before.
     """
     log = _Log(engine, log_id, settings)
-    if force or log.is_due():
-        while log.compact():
-            pass
+    with engine.reading, engine.snapshot() as transaction:
+        is_due = force or due_ms(engine, transaction, log_id, settings) <= clock.now_ms()
+    while is_due and log.compact():
+        pass
     return log.removed
+
+
+def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings: Mapping[str, Any]) -> int:
+    """Return when a log is worth compacting, unless it changes: when enough new records are past
+    `min_compaction_lag_ms`, the first one has waited too long, or tombstones have expired.
+    """
+    clean_end, horizon_ms = index.cleaned(transaction, log_id)
+    totals, times = ledger.totals(transaction, log_id), [horizon_ms or ledger.NEVER]
+    begin = max(clean_end, index.log_bounds(transaction, log_id)[0])
+
+    def eligible_ms(row: BatchRow) -> int:
+        lag_ms: int = settings["min_compaction_lag_ms"]
+        return row.max_timestamp + lag_ms if lag_ms else 0
+
+    first = index.batch_at(transaction, log_id, begin)
+    if first is None or first.last_offset >= totals.end:
+        return times[0]
+    if (lag_ms := settings["max_compaction_lag_ms"]) < ledger.NEVER:
+        times.append(max(eligible_ms(first), retention.timestamp_of(engine, log_id, first) + lag_ms + 1))
+    dirty, ratio = max(first.length, min(totals.dirty, totals.size)), settings["min_cleanable_dirty_ratio"]
+    if dirty >= ratio * totals.size:  # the first part of it may be enough: estimate where that ends
+        part = ratio * (totals.size - dirty) / ((1 - ratio) * dirty) if ratio < 1 else 0
+        offset = min(begin + int(part * (totals.end - begin)), totals.end - 1)
+        times.append(eligible_ms(index.batch_at(transaction, log_id, offset) or first))
+    return min(times)
 
 
 class _Log:
@@ -341,26 +370,6 @@ class _Log:
         latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
         return takewhile(lambda row: row.max_timestamp <= latest_ms, published.forward(self._engine, self._id, offset))
 
-    def is_due(self) -> bool:
-        """Return whether there are enough new records to read the whole log again, old ones have waited too long, or a
-        tombstone has expired.
-        """
-        if 0 < self._horizon_ms <= self._now_ms:
-            return True
-        dirty = clean = 0
-        for row in self._rows():
-            if row.last_offset < self._clean_end:
-                clean += row.length
-            elif not dirty and self._exceeds_max_lag(row):
-                return True
-            else:
-                dirty += row.length
-        return dirty > 0 and dirty >= self._settings["min_cleanable_dirty_ratio"] * (dirty + clean)
-
-    def _exceeds_max_lag(self, row: BatchRow) -> bool:
-        latest_ms = parse(published.read(self._engine, self._id, row)).max_timestamp
-        return latest_ms < self._now_ms - int(self._settings["max_compaction_lag_ms"])
-
     def compact(self) -> bool:
         """Compact as far as the keys fit into memory; return whether there is more."""
         latest, end = self._read(index.OFFSET_MAX)
@@ -382,7 +391,7 @@ class _Log:
             self._replace(group)
         self._clean_end = end
         if (end, self._horizon_ms) != before:
-            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._save_progress)
+            self._save_progress()
         if self._unreadable is not None and not is_full:
             raise self._unreadable
         return is_full
@@ -416,6 +425,7 @@ class _Log:
     def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
         with self._engine.reading, self._engine.snapshot() as transaction:
             remembered = index.remembered_batches(transaction, self._id)
+        horizons = set[int]()
         for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
             rest = filter_batch(
                 self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"]
@@ -423,14 +433,28 @@ class _Log:
             if rest.is_changed:
                 self.removed += rest.envelope.count - len(rest.columns.values)
             if rest.horizon_ms is not None:
-                self._horizon_ms = min(self._horizon_ms or rest.horizon_ms, rest.horizon_ms)
+                horizons.add(rest.horizon_ms)
             yield rest
+        if horizons:  # wait for the last one, unless it is from before `delete_retention_ms` was lowered
+            latest_ms = self._now_ms + self._settings["delete_retention_ms"]
+            self._horizon_ms = max((one for one in horizons if one <= latest_ms), default=min(horizons))
 
     def _replace(self, group: Sequence[Copy]) -> None:
         self._engine.commit(Relocation(group), waits=False)
 
     def _save_progress(self) -> None:
-        self._engine.index.write(index.set_cleaned, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
+        engine = self._engine
+        with engine.reading, engine.snapshot() as transaction:
+            end = ledger.totals(transaction, self._id).end
+        left = takewhile(lambda row: row.last_offset < end, published.forward(engine, self._id, self._clean_end))
+        dirty = sum(row.length for row in left)
+
+        def save(transaction: lmdb.Transaction) -> None:
+            index.set_cleaned(transaction, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
+            ledger.set_totals(transaction, self._id, dirty=dirty)
+            index.put_rows(transaction, ledger.mark(transaction, self._id))
+
+        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
 
 
 def _is_full(group: Sequence[Copy]) -> bool:

@@ -1,7 +1,7 @@
-"""Rows of the key index (`storage.index.key_index`): built for a topic that has records already, deleted when stale.
+"""Rows of the key index (`storage.index.key_index`): built for a topic that has records already.
 
-Both happen under the CLEANER lock. So no batch moves while it is read, and no cleaner deletes the rows of an unfinished
-index.
+This happens under the CLEANER lock. So no batch moves while it is read, and no cleaner deletes the rows of an
+unfinished index.
 """
 
 from collections.abc import Callable
@@ -9,10 +9,9 @@ from collections.abc import Callable
 import lmdb
 
 from kafkalite.common.topic_state import TopicState
+from kafkalite.storage.cleaner import changed_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
 from kafkalite.storage.index.key_index import KeyIndexBuilder
-from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.system.locks import CleanerLock
 
 
@@ -30,27 +29,8 @@ def build(
     with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
         if engine.current(topic).settings["key_index"]:  # another process was faster
             return
-        delete_stale(engine)
+        changed_logs.sweep_keys(engine, topic.log_ids)  # those of an earlier index
         builder = KeyIndexBuilder(engine.journal, topic.log_ids, partition_of)
         while engine.locks.write.holding(DEFAULT_TIMEOUT, builder.step, engine.index):
             pass
         switch_on(builder.finish)
-
-
-def delete_stale(engine: Engine) -> None:
-    """Delete rows without effect. A key may get a record meanwhile, so each row is checked again under WRITE."""
-    with engine.reading, engine.snapshot() as transaction:
-        removed = StaleRows(transaction)
-
-    def delete(transaction: lmdb.Transaction) -> None:
-        for key in keys:
-            row = index.get(transaction, key)
-            if row is not None and removed.effect(key, row) is None:
-                transaction.delete(key)
-
-    start: bytes | None = index.KEYS
-    while start is not None:
-        with engine.reading, engine.snapshot() as transaction:
-            keys, start = removed.stale_key_rows(transaction, start)
-        if keys:
-            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete)

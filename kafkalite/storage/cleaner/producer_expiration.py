@@ -3,7 +3,7 @@
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import groupby, islice
 from typing import Final
 
 import lmdb
@@ -13,8 +13,7 @@ from kafkalite.formats.codec.internal_records import NO_TIMESTAMP, TransactionLo
 from kafkalite.storage import internal_logs
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
-from kafkalite.storage.index.index import ProducerState
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.journal import segment
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -24,41 +23,54 @@ LOOKAHEAD_ROWS: Final = 10
 """How many later rows to inspect to determine when a batch was appended."""
 
 
-def expire_producers(engine: Engine) -> None:
-    """Delete the rows of producers that have been idle for `producer_id_expiration_ms`.
+def expire_producers(engine: Engine, oldest_ms: int) -> int:
+    """Delete the rows of producers that have been idle since a time; return how many rows there were.
 
-    Segments provide the timing: a batch in a segment that ended that long ago was appended before.
+    Segments provide the timing: a batch in a segment that ended by then was appended before. The cleaner may free all
+    such segments, so each log also has an offset that it is known to have reached at some time (`LogTotals.seen`).
     """
     if next(published.table(engine, index.PRODUCERS), None) is None:
-        return
-    oldest_ms = clock.now_ms() - engine.settings()["producer_id_expiration_ms"]
+        return 0
     numbers = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)]
     begun = bisect_right(numbers, oldest_ms, key=lambda number: engine.journal.header(number).created_ms)
-    if not begun:
-        return
-    end = segment.position_of(numbers[begun - 1], 0)
+    end = segment.position_of(numbers[begun - 1], 0) if begun else 0
 
-    def forget_some(transaction: lmdb.Transaction, first: bytes) -> bytes:
+    def is_idle(transaction: lmdb.Transaction, key: bytes) -> bool:
+        _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
+        state = index.producer_state(transaction, log_id, producer_id)
+        offset, seen_ms = ledger.totals(transaction, log_id).seen
+        return state is not None and (
+            (state.last_offset < offset and seen_ms <= oldest_ms)
+            or (begun > 0 and _is_before(transaction, log_id, state.last_offset, end, oldest_ms))
+        )
+
+    def forget(transaction: lmdb.Transaction, keys: Sequence[bytes]) -> None:
         """Delete the rows under WRITE, so that none of these producers can append concurrently."""
-        rows = list(islice(index.rows(transaction, index.PRODUCERS, first), ROWS_PER_STEP))
-        idle = [key for key, value in rows if _is_idle(transaction, key, value, end, oldest_ms)]
-        for key in idle:
-            transaction.delete(key)
-        return rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else b""
+        index.put_rows(transaction, [(key, None) for key in keys if is_idle(transaction, key)])
 
-    next_key = index.PRODUCERS
-    while next_key:
-        next_key = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, forget_some, next_key)
+    def renew(transaction: lmdb.Transaction, log_id: int) -> None:
+        ledger.set_totals(transaction, log_id, seen=(index.log_end(transaction, log_id)[0], clock.now_ms()))
+
+    count, write = 0, partial(engine.locks.write.holding, DEFAULT_TIMEOUT, engine.index.write)
+    for log_id, rows in groupby(published.table(engine, index.PRODUCERS), lambda row: int.from_bytes(row[0][1:5])):
+        while keys := [key for key, _ in islice(rows, ROWS_PER_STEP)]:
+            count += len(keys)
+            with engine.reading, engine.snapshot() as transaction:
+                idle = [key for key in keys if is_idle(transaction, key)]
+                seen_ms = ledger.totals(transaction, log_id).seen[1]
+            if idle:
+                write(forget, idle)
+        if seen_ms <= max(oldest_ms, 0):
+            write(renew, log_id)
+    return count
 
 
-def _is_idle(transaction: lmdb.Transaction, key: bytes, value: bytes, end: int, oldest_ms: int) -> bool:
-    """Return whether the producer's last batch was appended before a position.
+def _is_before(transaction: lmdb.Transaction, log_id: int, last_offset: int, end: int, oldest_ms: int) -> bool:
+    """Return whether a producer's last batch was appended before a position.
 
     That is true if the batch lies there, or if a later batch of the log does: the producer's own batch may have been
     removed, or copied to the journal's end. If no batch of the log is left, their timestamps decide.
     """
-    _, log_id, _ = index.PRODUCER_KEY.unpack(key)
-    last_offset = ProducerState.decode(value).last_offset
     rows = list(islice(index.batches(transaction, log_id, last_offset), LOOKAHEAD_ROWS))
     if not rows:
         return index.log_end(transaction, log_id)[1] < oldest_ms
@@ -71,11 +83,11 @@ def _transactional_ids(engine: Engine) -> Iterator[tuple[bytes, bytes]]:
     return ((key[len(prefix) :], value) for key, value in published.table(engine, prefix))
 
 
-def expire_transactional_ids(engine: Engine) -> None:
-    """Remove the ids that no producer has used for `transactional_id_expiration_ms`. One with an open transaction
-    stays.
+def expire_transactional_ids(engine: Engine, oldest_ms: int) -> int:
+    """Remove the ids that no producer has used since a time; return how many ids there were.
+
+    One with an open transaction stays.
     """
-    oldest_ms = clock.now_ms() - engine.settings()["transactional_id_expiration_ms"]
 
     def is_idle(key: bytes, value: bytes | None) -> bool:
         found = decode(internal_logs.TRANSACTION_LOG, key, value) if value is not None else None
@@ -95,6 +107,10 @@ def expire_transactional_ids(engine: Engine) -> None:
         records = internal_logs.batch_of([(key, None) for key in idle])
         return [Append(internal_logs.TRANSACTION_LOG, records)] if idle else []
 
-    found = [key for key, value in _transactional_ids(engine) if is_idle(key, value)]
+    count, found = 0, []
+    for key, value in _transactional_ids(engine):
+        count += 1
+        found += [key] if is_idle(key, value) else []
     for first in range(0, len(found), ROWS_PER_STEP):
         engine.decide(partial(forget, found[first : first + ROWS_PER_STEP]), waits=False)
+    return count

@@ -1,7 +1,7 @@
 """Published batches, for the cleaner: looked up a few at a time, so that no snapshot of the index lasts for long."""
 
 from collections.abc import Iterator
-from itertools import chain, islice, repeat
+from itertools import chain, islice, repeat, starmap
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError
@@ -13,14 +13,13 @@ from kafkalite.storage.journal import frame
 ROWS_PER_STEP: Final = 500
 
 
-def table(engine: Engine, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield all rows of a table, or of the part with this prefix."""
-    start = b""
-    while True:
+def table(engine: Engine, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of a table, or of the part with this prefix, from the key `start` on."""
+    for count in _counts():
         with engine.reading, engine.snapshot() as transaction:
-            found = list(islice(index.rows(transaction, prefix, start), ROWS_PER_STEP))
+            found = list(islice(index.rows(transaction, prefix, start), count))
         yield from found
-        if len(found) < ROWS_PER_STEP:
+        if len(found) < count:
             return
         start = found[-1][0] + b"\0"
 
@@ -43,18 +42,10 @@ def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
         offset = found[-1].last_offset + 1
 
 
-def backward(engine: Engine, log_id: int) -> Iterator[BatchRow]:
-    """Yield the published batches of a log, from the last one back to its start."""
-    before = index.OFFSET_MAX
-    for count in _counts():
-        with engine.reading, engine.snapshot() as transaction:
-            published = engine.index.visible_positions(transaction).published
-            start, _ = index.log_bounds(transaction, log_id)
-            found = list(islice(index.batches_backward(transaction, log_id, before), count))
-        yield from (row for row in found if (row.position < published or row.is_copy) and row.last_offset >= start)
-        if len(found) < count or found[-1].last_offset < start:
-            return
-        before = found[-1].last_offset
+def stored(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
+    """Yield the rows of a log's batches from an offset on, including removed and unpublished ones."""
+    first = index.BATCH_KEY.pack(index.BATCH, log_id, offset)
+    return starmap(index.batch_row, table(engine, index.LOG_KEY.pack(index.BATCH, log_id), first))
 
 
 def read(engine: Engine, log_id: int, row: BatchRow) -> memoryview:

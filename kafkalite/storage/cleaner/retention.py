@@ -1,14 +1,15 @@
 """Retention: which records a topic no longer has to keep.
 
 Two functions over index rows decide that: `expired` for `retention_ms`, and `exceeding` for `retention_bytes`.
-`apply_retention` then raises the log start offsets.
+`apply_retention` then raises the log start offsets. `due_ms` says when it will next have something to remove.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final
 
-import msgpack
+import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnsupportedError
@@ -18,30 +19,28 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
 LOGS_PER_STEP: Final = 100
-LOOKAHEAD_ROWS: Final = 10
-"""How many later rows to inspect to determine a batch's age."""
 
 
 def expired(
     rows: Iterable[BatchRow],
     oldest_ms: int,
-    timestamp_of: Callable[[BatchRow], int],
+    own_timestamp: Callable[[BatchRow], int],
     records_of: Callable[[BatchRow], Columns | None] = lambda _: None,
 ) -> int | None:
     """Return the end offset of a log's leading records that are all older than `oldest_ms`; None if there are none.
 
     The maximum timestamp of a batch decides. A row has the maximum timestamp of its log so far, which may come from
-    an earlier batch. Then `timestamp_of` returns the batch's own. Compaction joins old and new records, so a batch that
-    is not old enough still loses its first records if `records_of` returns them.
+    an earlier batch. Then `own_timestamp` returns the batch's own. Compaction joins old and new records, so a batch
+    that is not old enough still loses its first records if `records_of` returns them.
     """
     end = None
     for row in rows:
-        if row.max_timestamp < oldest_ms or timestamp_of(row) < oldest_ms:
+        if row.max_timestamp < oldest_ms or own_timestamp(row) < oldest_ms:
             end = row.last_offset + 1
             continue
         records = records_of(row)
@@ -54,71 +53,64 @@ def expired(
     return end
 
 
-def exceeding(rows: Iterable[BatchRow], max_bytes: int) -> int | None:
-    """Return the end of the batches that can be removed so that `max_bytes` are left; `rows` begin with the last
-    batch.
-
-    None if no batch can be removed.
-    """
-    kept = 0
+def exceeding(rows: Iterable[BatchRow], excess: int) -> int | None:
+    """Return the end of a log's leading batches that have at most `excess` bytes together; None if there are none."""
+    end = None
     for row in rows:
-        if kept >= max_bytes:
-            return row.last_offset + 1
-        kept += row.length
-    return None
+        excess -= row.length
+        if excess < 0:
+            break
+        end = row.last_offset + 1
+    return end
 
 
-class CleanableTopic(NamedTuple):
-    """A topic with a retention or compaction."""
-
-    name: str
-    log_ids: Sequence[int]
-    settings: Mapping[str, Any]
-
-    @property
-    def is_compacted(self) -> bool:
-        return "compact" in self.settings["cleanup_policy"]
-
-    @property
-    def retention(self) -> tuple[int, int]:
-        """Milliseconds and bytes; -1 for no limit."""
-        if "delete" not in self.settings["cleanup_policy"]:
-            return -1, -1
-        return self.settings["retention_ms"], self.settings["retention_bytes"]
+def limits(topic: TopicState) -> tuple[int, int]:
+    """Return a topic's retention in milliseconds and bytes; negative for no limit."""
+    if "delete" not in topic.settings["cleanup_policy"]:
+        return -1, -1
+    return topic.settings["retention_ms"], topic.settings["retention_bytes"]
 
 
-def apply_retention(engine: Engine, topic: CleanableTopic) -> tuple[dict[int, int], int]:
-    """Remove a topic's expired records; return the new log start offsets and the number of records removed."""
+def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> int:
+    """Return when a log's first record expires, unless the log changes."""
+    retention_ms, retention_bytes = limits(topic)
+    start, _ = index.log_bounds(transaction, log_id)
+    row = index.batch_at(transaction, log_id, start)
+    if row is not None and 0 <= retention_bytes <= ledger.totals(transaction, log_id).size - row.length:
+        return 0
+    if row is None or retention_ms < 0:
+        return ledger.NEVER
+    oldest_ms = min(row.max_timestamp, timestamp_of(engine, log_id, row))
+    if (records := _records_of(engine, log_id, topic, row)) is not None:
+        first = bisect_left(records.offsets, start)
+        oldest_ms = min([oldest_ms, *(one for one in records.timestamps_ms[first : first + 1] if one >= 0)])
+    return oldest_ms + retention_ms + 1
+
+
+def apply_retention(engine: Engine, topic: TopicState, logs: Mapping[int, int]) -> tuple[dict[int, int], int]:
+    """Remove the expired records of a topic's logs, given by partition; return the new log start offsets and the number
+    of records removed.
+    """
     starts: dict[int, int] = {}
-    retention_ms, retention_bytes = topic.retention
-    if retention_ms < 0 and retention_bytes < 0:
-        return starts, 0
-    for partition, log_id in enumerate(topic.log_ids):
+    retention_ms, retention_bytes = limits(topic)
+    for partition, log_id in logs.items():
+        with engine.reading, engine.snapshot() as transaction:
+            start, size = index.log_bounds(transaction, log_id)[0], ledger.totals(transaction, log_id).size
         ends: list[int | None] = []
         if retention_ms >= 0:
             oldest_ms = clock.now_ms() - retention_ms
-            rows, timestamp_of = published.forward(engine, log_id), partial(_timestamp_of, engine, log_id)
-            ends.append(expired(rows, oldest_ms, timestamp_of, partial(_records_of, engine, log_id, topic)))
-        if retention_bytes >= 0:
-            ends.append(exceeding(published.backward(engine, log_id), retention_bytes))
-        end = max((end for end in ends if end is not None), default=None)
-        if end is not None:
+            rows, own_timestamp = published.forward(engine, log_id), partial(timestamp_of, engine, log_id)
+            ends.append(expired(rows, oldest_ms, own_timestamp, partial(_records_of, engine, log_id, topic)))
+        if retention_bytes >= 0:  # the size includes removed batches as long as they have rows
+            ends.append(exceeding(published.stored(engine, log_id), size - retention_bytes))
+        if (end := max(filter(None, ends), default=0)) > start:
             starts[partition] = end
-    by_log = [(topic.log_ids[partition], start) for partition, start in starts.items()]
+    by_log = [(logs[partition], start) for partition, start in starts.items()]
     parts = range(0, len(by_log), LOGS_PER_STEP)
     return starts, sum(remove_before(engine, dict(by_log[first : first + LOGS_PER_STEP])) for first in parts)
 
 
-def cleanable_topics(engine: Engine) -> Iterator[CleanableTopic]:
-    """Yield the topics that do not keep everything."""
-    for key, value in published.table(engine, index.TOPICS):
-        topic = TopicState(key[1:].decode(), msgpack.unpackb(value), -1)
-        found = CleanableTopic(topic.name, topic.log_ids, topic.settings)
-        if found.is_compacted or max(found.retention) >= 0:
-            yield found
-
-
-def _timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
+def timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
     """Return a batch's own maximum timestamp. For a damaged batch, the one in its row."""
     try:
         return parse(published.read(engine, log_id, row)).max_timestamp
@@ -126,7 +118,7 @@ def _timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
         return row.max_timestamp
 
 
-def _records_of(engine: Engine, log_id: int, topic: CleanableTopic, row: BatchRow) -> Columns | None:
+def _records_of(engine: Engine, log_id: int, topic: TopicState, row: BatchRow) -> Columns | None:
     """Return the records of a batch that compaction has joined, or could join; None for any other batch."""
     if not (topic.is_compacted or row.is_copy):
         return None

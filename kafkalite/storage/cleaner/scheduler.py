@@ -46,7 +46,7 @@ class CleanerScheduler:
         self._engine = weakref.ref(engine)
         self._guard = FailureGuard(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
-        self._expire_groups: Callable[[Engine], object] | None = None
+        self._expire_groups: Callable[[Engine, int], int] | None = None
         """None until the scheduler is started."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -59,10 +59,10 @@ class CleanerScheduler:
             self._cleaner = Cleaner(engine, self._expire)
         return self._cleaner
 
-    def start(self, engine: Engine, expire_groups: Callable[[Engine], object]) -> None:
+    def start(self, engine: Engine, expire_groups: Callable[[Engine, int], int]) -> None:
         """Clean regularly while the store is open. Call it again after the store's settings change.
 
-        Each cleaning calls `expire_groups`, because `storage` does not know what a group is.
+        The cleaner calls `expire_groups(engine, oldest_ms)`, because `storage` does not know what a group is.
         """
         self._expire_groups = expire_groups
         engine.hooks.on_reopen, engine.hooks.on_new_segment = self._start_timer, self._clean_for_space
@@ -82,9 +82,8 @@ class CleanerScheduler:
                 if engine.positions().tail != self._first_tail and _seconds_until_due(engine) <= 0:
                     self.cleaner(engine).clean_now()
 
-    def _expire(self, engine: Engine) -> None:
-        if self._expire_groups is not None:
-            self._expire_groups(engine)
+    def _expire(self, engine: Engine, oldest_ms: int) -> int:
+        return 0 if self._expire_groups is None else self._expire_groups(engine, oldest_ms)
 
     def _reset(self) -> None:
         """Start without a timer. A forked child does not have its parent's."""
@@ -113,7 +112,7 @@ class CleanerScheduler:
             return
         self._check_at, self._first_tail = math.inf, None
         with self._guard, contextlib.suppress(ClosedError):
-            seconds = _seconds_until_due(engine)
+            seconds = _seconds_until_due(engine, self._cleaner.cleaned_ms if self._cleaner else 0)
             if seconds <= 0:
                 seconds = _interval(engine)
                 if self._cleaner is None:
@@ -128,10 +127,13 @@ def _interval(engine: Engine) -> float:
     return float(engine.settings()["log_retention_check_interval_ms"] / 1000)
 
 
-def _seconds_until_due(engine: Engine) -> float:
-    """Return the time until the next regular cleaning. The first one counts from the beginning of the journal."""
+def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:
+    """Return the time until the next regular cleaning. The first one counts from the beginning of the journal.
+
+    `own_ms` is when this process last cleaned. The index does not record the cleanings of an idle store.
+    """
     with engine.reading, engine.snapshot() as transaction:
-        last_ms = index.cleaned(transaction, CATALOG_LOG).time_ms
+        last_ms = max(own_ms, index.cleaned(transaction, CATALOG_LOG).time_ms)
         first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
     elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
     return 0 if elapsed_ms < 0 else _interval(engine) - elapsed_ms / 1000  # the clock may have been set back

@@ -1,6 +1,6 @@
 """Segment space: frees segments that are not worth their disk space.
 
-    1  usage       reads the row of every batch: how many bytes of each segment are live
+    1  usage       reads from the ledger how many bytes of each segment are live (`storage.index.ledger`)
     2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
                    segments with the least live data to the journal's end (`storage.commit.Relocation`)
     3  internal    rewrites the last records of an internal log, if only they keep segments in use
@@ -12,7 +12,8 @@ Recovery follows the journal through the mark (`segment.mark_of`). Then it frees
 stays, so that later segments still connect. When all segments up to one are free, that one's mark says that the journal
 begins after it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
 
-`worth_moving` and `worth_rewriting` decide, and do not use the disk.
+`worth_moving` and `worth_rewriting` decide, and do not use the disk. Once nothing is left to free, all steps are
+skipped until a segment ends, the catalog changes, or batches are copied.
 
 Space is freed by punching a hole even if the file is then removed, because another process's map or descriptor would
 keep its blocks. If a map prevents that, the segment keeps its row and its file, so the next cleaning tries again.
@@ -22,44 +23,40 @@ between, the later record wins. A rebuild ignores records before the start even 
 the segment with the newer record may be gone.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+import contextlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import islice, pairwise, takewhile
-from struct import Struct
 from typing import Final, NamedTuple
 
 import lmdb
 
 from kafkalite.common.operation import Append
-from kafkalite.errors import CorruptRecordError
+from kafkalite.errors import CorruptRecordError, StoreFullError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalog, internal_logs, recovery
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.cleaner import key_rows, published
+from kafkalite.storage.cleaner import changed_logs, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
-from kafkalite.storage.index.stale_rows import TABLES, StaleRows
+from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, upload_state
-from kafkalite.storage.journal.frame import ALIGNMENT
-from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
+from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
-from kafkalite.system.clock import Deadline
 
-WRITE_SECONDS: Final = 0.002
-"""How long one transaction may delete rows: it blocks appends."""
 ROWS_PER_STEP: Final = 500
+SMALL_STATE_ROWS: Final = 100
+"""An internal log with at most this many keys is measured every time."""
 BYTES_PER_COMMIT: Final = 256 * 1024
 """Bytes that one commit copies or rewrites."""
 NEGLIGIBLE_RATIO: Final = 1 / 16
 """A segment with a smaller live fraction is always worth moving."""
 MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
-USERS_BATCHES: Final = index.LOG_KEY.pack(index.BATCH, FIRST_USER_LOG)
-_PLACE: Final = Struct(">III")
-"""The beginning of a batch's row: segment, byte, length."""
 
 
 class SegmentUsage(NamedTuple):
@@ -69,7 +66,7 @@ class SegmentUsage(NamedTuple):
     live: Mapping[int, int]
     """Live bytes of users' batches, frames included, by segment; segments without any are left out."""
     internal: Mapping[int, Collection[int]]
-    """For each internal log, the segments with batches of it."""
+    """For each internal log, the segments with batches of it, among those that are not in `live`."""
 
 
 class FreedSpace(NamedTuple):
@@ -117,116 +114,115 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
     return logs if gain >= MIN_GAIN_FACTOR * sum(states[log_id] for log_id in logs) else set()
 
 
-# Rows
-
-
-def delete_rows(engine: Engine) -> None:
-    """Delete the rows of batches that were removed."""
-    with engine.reading, engine.snapshot() as transaction:
-        removed = StaleRows(transaction)
-    for table in TABLES:
-        log_id: int | None = 0
-        while log_id is not None:
-            with engine.reading, engine.snapshot() as transaction:
-                keys, log_id = removed.keys(transaction, table, log_id)
-            _delete(engine, keys)
-    key_rows.delete_stale(engine)
-
-
-def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
-    """Delete rows, a few milliseconds at a time: each LMDB call may have to wait for busy threads of this process."""
-
-    def delete_some(transaction: lmdb.Transaction, at: int) -> int:
-        deadline = Deadline(WRITE_SECONDS)
-        while at < len(keys):  # the last row of a log goes last: it records where the log ends
-            transaction.delete(keys[at])
-            at += 1
-            if deadline.passed():
-                break
-        disk.step("index commit")
-        return at
-
-    done = 0
-    while done < len(keys):
-        done = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete_some, done)
-
-
 # Segments
 
 
 def free_segments(engine: Engine) -> FreedSpace:
-    """Free the segments without live batches, after moving live batches out of others."""
-    usage = _usage(engine)
-    if not usage.sizes:
-        return FreedSpace()
-    live, rewritten = dict(usage.live), set[int]()
-    if not engine.is_following:
-        for number in _relocate(engine, worth_moving(usage.sizes, live, engine.settings()["cleaner_min_live_ratio"])):
-            del live[number]
-        usage = usage._replace(live=live)
-        rewritten = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
-    for log_id in rewritten:
-        _rewrite(engine, log_id)
-    if rewritten:
-        delete_rows(engine)
-    occupied = [segments for log_id, segments in usage.internal.items() if log_id not in rewritten]
-    dead = usage.sizes.keys() - live.keys() - set[int]().union(*occupied)
-    dead -= upload_state.retained(
-        engine.current_location(), engine.journal.store_id, {one: usage.sizes[one] for one in dead}
-    )
-    if not dead:
-        return FreedSpace()
-    engine.flush()  # makes the copies durable
-    return _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
-
-
-def _usage(engine: Engine) -> SegmentUsage:
-    """Compute the usage from the rows of all batches."""
+    """Delete the rows of removed batches, and free the segments without live batches, after moving live batches out of
+    others.
+    """
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
     if segment.number_of(min(positions.durable, positions.published)) < end:
         engine.flush()
+        end = min(end, segment.number_of(engine.index.positions().published))
+    changed_logs.update(engine)  # now all batches of the segments before `end` are counted
+    with engine.reading, engine.snapshot() as transaction:
+        if index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
+            return FreedSpace()
+    usage = _usage(engine, end)
+    if not engine.is_following:
+        if moving := worth_moving(usage.sizes, usage.live, engine.settings()["cleaner_min_live_ratio"]):
+            _relocate(engine, moving)
+            usage = _usage(engine, end)
+        rewritten = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
+        for log_id in rewritten:
+            _rewrite(engine, log_id)
+        if moving or rewritten:
+            changed_logs.update(engine)
+            usage = _usage(engine, end)
+    dead = usage.sizes.keys() - usage.live.keys() - set[int]().union(*usage.internal.values())
+    retained, space = set[int](), FreedSpace()
+    if dead:
+        sizes = {number: usage.sizes[number] for number in dead}
+        retained = upload_state.retained(engine.current_location(), engine.journal.store_id, sizes)
+    if dead := dead - retained:
+        engine.flush()  # makes the copies durable
+        space = _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
+
+    def settle(transaction: lmdb.Transaction) -> None:
+        if index.next_log(transaction, ledger.CHANGED, 0) is None:  # else the usage may be outdated already
+            transaction.put(ledger.SETTLED, _state(engine, transaction, end))
+
+    if not retained and not space.blocked:
+        with contextlib.suppress(StoreFullError):
+            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, settle)
+    return space
+
+
+def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
+    """Return what determines the segments to free, apart from copies."""
+    return b"%d %d %d" % (end, index.read_positions(transaction).catalog, engine.is_following)
+
+
+def _usage(engine: Engine, end: int) -> SegmentUsage:
+    """Return the usage of the segments before `end`, by the batches that the ledger has counted."""
     sizes = {
         index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0]
         for key, value in published.table(engine, index.SEGMENTS)
         if index.SEGMENT_KEY.unpack(key)[1] < end
     }
-    live: dict[int, int] = {}
+    counted = {int.from_bytes(key[1:]): int.from_bytes(value) for key, value in published.table(engine, ledger.LIVE)}
+    live = {number: size for number, size in counted.items() if number in sizes}
     of_internal: dict[int, set[int]] = {}
-    if sizes:
-        for key, value in published.table(engine, index.BATCHES):
-            number, _, length = _PLACE.unpack_from(value)
-            if number < end:
-                if key < USERS_BATCHES:
-                    of_internal.setdefault(int.from_bytes(key[1:5]), set()).add(number)
-                else:
-                    live[number] = live.get(number, 0) + (length + FRAME_HEADER_SIZE + ALIGNMENT - 1 & -ALIGNMENT)
+    for number in sizes.keys() - live.keys():
+        for key, _ in published.table(engine, ledger.key_of(ledger.SHARES, number)):
+            of_internal.setdefault(ledger.SHARE_KEY.unpack(key)[2], set()).add(number)
     return SegmentUsage(sizes, live, of_internal)
+
+
+def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
+    """Delete rows, in small transactions."""
+
+    def delete_some(transaction: lmdb.Transaction, first: int) -> None:
+        index.put_rows(transaction, [(key, None) for key in keys[first : first + ROWS_PER_STEP]])
+        disk.step("index commit")
+
+    for first in range(0, len(keys), ROWS_PER_STEP):
+        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete_some, first)
 
 
 # Relocation
 
 
-def _relocate(engine: Engine, segments: Collection[int]) -> set[int]:
-    """Copy the live batches of segments to the journal's end; return the segments that have none left."""
-    moved = set(segments)
-    group: list[Copy] = []
-    for key, value in published.table(engine, index.BATCHES) if segments else ():
-        if _PLACE.unpack_from(value)[0] in moved and key >= USERS_BATCHES:
-            log_id, row = int.from_bytes(key[1:5]), index.batch_row(key, value)
-            try:
-                batch = published.read(engine, log_id, row)
-            except CorruptRecordError:  # it stays where it is, so that a repair may find it
-                moved.discard(segment.number_of(row.position))
-                continue
-            found = envelope.parse(batch)
-            group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
-            if len(group) >= ROWS_PER_STEP or sum(copy.batch.size for copy in group) >= BYTES_PER_COMMIT:
-                engine.commit(Relocation(group), waits=False)
-                group = []
+def _relocate(engine: Engine, segments: Collection[int]) -> None:
+    """Copy the live batches of segments to the journal's end."""
+    group, size = list[Copy](), 0
+    for log_id, row in (found for number in sorted(segments) for found in _live_batches(engine, number)):
+        try:
+            batch = published.read(engine, log_id, row)
+        except CorruptRecordError:  # it stays where it is, so that a repair may find it
+            continue
+        found = envelope.parse(batch)
+        group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
+        size += row.length
+        if len(group) >= ROWS_PER_STEP or size >= BYTES_PER_COMMIT:
+            engine.commit(Relocation(group), waits=False)
+            group, size = [], 0
     if group:
         engine.commit(Relocation(group), waits=False)
-    return moved
+
+
+def _live_batches(engine: Engine, number: int) -> Iterator[tuple[int, BatchRow]]:
+    """Yield the users' batches that the ledger has counted in a segment, with their logs."""
+    for key, value in list(published.table(engine, ledger.key_of(ledger.SHARES, number))):
+        (_, _, log_id, is_copy), (left, first) = ledger.SHARE_KEY.unpack(key), ledger.SHARE_ROW.unpack(value)
+        for row in published.stored(engine, log_id, first) if log_id >= FIRST_USER_LOG else ():
+            if segment.number_of(row.position) == number and row.is_copy == is_copy:
+                yield log_id, row
+                left -= padded_size(row.length)
+                if left <= 0:
+                    break
 
 
 # Internal logs
@@ -240,9 +236,16 @@ def _state_tables(log_id: int) -> Sequence[bytes]:
 
 
 def _state_size(engine: Engine, log_id: int) -> int:
-    return sum(
-        len(key) + len(value) for table in _state_tables(log_id) for key, value in published.table(engine, table)
-    )
+    """Return the size of an internal log's state. A large one is read again once the log has grown in proportion."""
+    with engine.reading, engine.snapshot() as transaction:
+        known = ledger.totals(transaction, log_id)
+    if known.end < known.state[1]:
+        return known.state[0]
+    sizes = [len(key) + len(value) for table in _state_tables(log_id) for key, value in published.table(engine, table)]
+    if len(sizes) > SMALL_STATE_ROWS:
+        save = partial(ledger.set_totals, log_id=log_id, state=(sum(sizes), known.end + len(sizes) // 8))
+        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
+    return sum(sizes)
 
 
 def _rewrite(engine: Engine, log_id: int) -> None:

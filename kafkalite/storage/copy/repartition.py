@@ -198,7 +198,6 @@ def _free_space(engine: Engine) -> None:
         contextlib.suppress(KafkaliteError, OSError),
         CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT),
     ):
-        segment_space.delete_rows(engine)
         segment_space.free_segments(engine)
 
 

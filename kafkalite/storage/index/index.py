@@ -24,13 +24,14 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
    12 members      record key                    members of share groups (`share_groups.membership`); volatile, not
                                                  derived
    13 secondary    kind (1), see `secondary`     a sum (8) over rows of topics, catalog and state
+   14 to 19                                      what the cleaner has to do (`ledger`)
 
 The rows that every commit writes come last, side by side, so a commit copies fewer pages (this saves 0.6 µs). The end
 of a log is the last row of its batches, not a row of its own. The running maximum timestamp never decreases along a
 log, so a time is found by bisecting offsets: there is no table of times.
 
 Rows of batches before their log's start, and of logs that belong to no topic anymore, have no effect. The cleaner
-deletes them a few at a time (`stale_rows`).
+deletes them a few at a time (`cleaner.changed_logs`).
 
 LMDB has no checksums. So a reader checks each row against the frame that it names, and an index that is not trusted is
 deleted unopened.
@@ -63,7 +64,7 @@ from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 8
+SCHEMA: Final = 9
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
 MAX_HELD_BYTES: Final = 256 << 20
@@ -411,6 +412,15 @@ def get(transaction: lmdb.Transaction, key: bytes) -> bytes | None:
     return cast("bytes | None", transaction.get(key))
 
 
+def put_rows(transaction: lmdb.Transaction, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    """Put rows in order, and delete those whose value is None."""
+    for key, value in changes:
+        if value is None:
+            transaction.delete(key)
+        else:
+            transaction.put(key, value)
+
+
 def read_positions(transaction: lmdb.Transaction) -> Positions:
     """Return the journal's positions at the last append; every index in use has this row."""
     row: Any = transaction.get(POSITIONS)
@@ -588,9 +598,9 @@ class Cleaned(NamedTuple):
     """The cleaner's state for a log."""
 
     end: int = 0
-    """The offset up to which the log is compacted."""
+    """The offset up to which the log is compacted. For log 0, the journal's tail after the last cleaning."""
     time_ms: int = 0
-    """When the first tombstone before `end` expires. For log 0, when the store was last cleaned. 0 for none."""
+    """When to remove the tombstones before `end`. For log 0, when the store was last cleaned. 0 for none."""
 
 
 def cleaned(transaction: lmdb.Transaction, log_id: int) -> Cleaned:

@@ -9,7 +9,7 @@ writes the row of its key.
 The digest is BLAKE2b with 256 bits, which has no known collisions, so none are handled.
 
 A row has no effect when its record was removed, when its record is a tombstone, or when the topic has no key index
-(any more). The cleaner deletes such rows (`cleaner.key_rows`).
+(any more). The cleaner deletes such rows (`cleaner.changed_logs`).
 """
 
 import contextlib

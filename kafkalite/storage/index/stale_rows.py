@@ -10,8 +10,6 @@ producers are compared only for batches in the newest segment, since their produ
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import islice
-from typing import Final
 
 import lmdb
 import msgpack
@@ -19,14 +17,8 @@ import msgpack
 from kafkalite.storage.catalog import FIRST_USER_LOG, LOG_ID_LIMIT
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.index.index import ProducerState
+from kafkalite.storage.index.ledger import LOG_TABLES
 from kafkalite.storage.journal.segment import position_of
-
-TABLES: Final = (index.BATCHES, index.PRODUCERS, index.LOGS, index.CLEAN)
-"""The tables whose rows belong to a log. Its id is the first field of the key. The rows of `index.KEYS` belong to a log
-too, but are deleted separately: they change as long as the log exists.
-"""
-ROWS_PER_STEP: Final = 500
-LOGS_PER_STEP: Final = 1000
 
 
 class _Logs:
@@ -43,7 +35,7 @@ class _Logs:
 
 
 class StaleRows:
-    """Determines which rows have an effect, as of one moment of the index."""
+    """Determines which rows have an effect, as of one moment of the index. It reads the whole catalog."""
 
     def __init__(self, transaction: lmdb.Transaction) -> None:
         next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
@@ -74,7 +66,7 @@ class StaleRows:
         if key[:1] == index.KEYS:
             (offset,) = key_index.ROW.unpack(value)
             return value if log_id in self._with_key_index and offset >= self.starts.get(log_id, 0) else None
-        if key[:1] not in TABLES:
+        if key[:1] not in LOG_TABLES:
             return value
         if self.is_deleted(log_id):
             return None
@@ -92,33 +84,3 @@ class StaleRows:
         """Return whether the newest segment has this batch. Only valid while the transaction is open."""
         row = index.batch_at(self._transaction, log_id, offset)
         return row is not None and row.position >= self._newest_segment and not row.is_copy
-
-    def keys(self, transaction: lmdb.Transaction, table: bytes, log_id: int) -> tuple[list[bytes], int | None]:
-        """Return keys of rows to delete, beginning at a log, and the log to continue with; None at the table's end.
-
-        A producer's last batches stay known as long as the log exists, so that the producer can still repeat them.
-        """
-        found: list[bytes] = []
-        for _ in range(LOGS_PER_STEP):
-            following = index.next_log(transaction, table, log_id)
-            if following is None:
-                return found, None
-            log_id = following
-            is_deleted = self.is_deleted(log_id)
-            start = self.starts.get(log_id, 0) if table == index.BATCHES else 0
-            if is_deleted or start:
-                prefix = table + log_id.to_bytes(4, "big")
-                for key, _ in index.rows(transaction, prefix):
-                    if not is_deleted and int.from_bytes(key[5:], "big") >= start:
-                        break
-                    found.append(key)
-                    if len(found) >= ROWS_PER_STEP:
-                        return found, log_id
-            log_id += 1
-        return found, log_id
-
-    def stale_key_rows(self, transaction: lmdb.Transaction, start: bytes) -> tuple[list[bytes], bytes | None]:
-        """Return rows of the key index without effect, from the row `start` on, and the next row; None at the end."""
-        rows = list(islice(index.rows(transaction, index.KEYS, start), ROWS_PER_STEP))
-        found = [key for key, value in rows if self.effect(key, value) is None]
-        return found, rows[-1][0] + b"\0" if len(rows) == ROWS_PER_STEP else None

@@ -18,7 +18,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import groupby, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -30,7 +30,7 @@ from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.model import Progress
 from kafkalite.storage import recovery
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import segment
@@ -369,6 +369,15 @@ class _Comparison:
         self._compare(index.BATCHES, self._batches(end))
         key_index.derive(self._derived, self._journal, {})
         self._compare(index.KEYS, self._keys())
+        if self._report.ok:
+            self._check_ledger(end)
+
+    def _check_ledger(self, end: JournalEnd) -> None:
+        """Compare the cleaner's totals with the rows of batches. Appends change neither, and only add marks."""
+        rows = {key: value for table in ledger.TABLES for key, value, _ in self._rows(table)}
+        by_log = groupby(self._batches(end), lambda row: int.from_bytes(row[0][1:5]))
+        batches = ((log_id, (index.batch_row(*row) for row in some)) for log_id, some in by_log)
+        self._report.problems += islice(ledger.problems(batches, rows), MAX_PROBLEMS)
 
     def _catch_up(self) -> JournalEnd:
         """Read what was appended meanwhile. When little is left, compare all tables but the batches at that moment."""

@@ -24,13 +24,13 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, key_index, secondary
+from kafkalite.storage.index import index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.recovery import JournalEnd, delete_batches, sealed
+from kafkalite.storage.recovery import JournalEnd, sealed
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -269,7 +269,8 @@ class FollowerJournal:
         now = now._replace(bytes=now.bytes + found.end - found.position, commits=now.commits + found.is_commit)
         batch = parse(found.batch)
         if found.flags & frame.RELOCATED:
-            _replace_batches(transaction, found, batch)
+            copy = BatchRow(batch.last_offset, found.position, found.length, batch.max_timestamp, is_copy=True)
+            ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
             return now
         self._add_batch(transaction, found, batch)
         catalog = batch.last_offset + 1 if found.log_id == CATALOG_LOG else now.catalog
@@ -282,7 +283,7 @@ class FollowerJournal:
             raise CorruptRecordError(f"log {log_id} continues at offset {batch.base_offset} instead of {end}")
         key = index.BATCH_KEY.pack(index.BATCH, log_id, batch.last_offset)
         row = index.BATCH_ROW.pack(found.position, found.length, max(latest, batch.max_timestamp))
-        rows: list[tuple[bytes, bytes | None]] = [(key, row)]
+        rows: list[tuple[bytes, bytes | None]] = [(key, row), *ledger.mark(transaction, log_id)]
         if batch.producer_id >= 0:
             state = next_state(index.producer_state(transaction, log_id, batch.producer_id), sealed(batch), end)
             if state is not None:
@@ -291,6 +292,8 @@ class FollowerJournal:
             rows += internal_logs.rows(log_id, found.batch)
         elif log_id in self._indexed[1]:
             rows += key_index.rows(log_id, found.batch).items()
+        if log_id == CATALOG_LOG:
+            ledger.mark_affected(transaction, rows)
         secondary.write(transaction, rows)
 
     def _update_key_indexes(self, transaction: lmdb.Transaction, catalog: int) -> None:
@@ -305,17 +308,3 @@ class FollowerJournal:
                     transaction
                 )
             self._indexed = catalog, logs
-
-
-def _replace_batches(transaction: lmdb.Transaction, found: Frame, batch: Envelope) -> None:
-    """Replace batches with the cleaner's copy, unless they have been removed.
-
-    This host's cleaner may have deleted all rows of the log, and the copy's row would move the log end offset back.
-    """
-    if batch.last_offset < index.log_bounds(transaction, found.log_id)[0]:
-        return
-    replaced = list(index.batches(transaction, found.log_id, batch.base_offset, batch.last_offset + 1))
-    latest = max((row.max_timestamp for row in replaced), default=batch.max_timestamp)
-    delete_batches(transaction, found.log_id, batch.base_offset, batch.last_offset + 1)
-    key = index.BATCH_KEY.pack(index.BATCH, found.log_id, batch.last_offset)
-    transaction.put(key, BatchRow(0, found.position, found.length, latest, is_copy=True).encode())

@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import OffsetOutOfRangeError, StoreBusyError, StoreFullError
 from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.storage.cleaner import cleaner, compaction, published, segment_space
+from kafkalite.storage.cleaner import changed_logs, cleaner, compaction, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.cleaner.retention import exceeding, expired
 from kafkalite.storage.cleaner.scheduler import cleaner_of
@@ -98,7 +98,7 @@ def test_timestamp_of_a_removed_batch_does_not_delay_retention() -> None:
 
 @pytest.mark.parametrize(("most", "end"), [(0, 30), (1, 20), (100, 20), (101, 10), (200, 10), (300, None), (999, None)])
 def test_a_partition_keeps_at_least_its_retention_bytes(most: int, end: int | None) -> None:
-    assert exceeding(reversed(rows(1, 2, 3)), most) == end
+    assert exceeding(rows(1, 2, 3), 300 - most) == end
 
 
 # Removing
@@ -538,12 +538,13 @@ def test_a_cleaning_that_fails_is_logged_and_runs_again(
 ) -> None:
     store = open_store(tmp_path / "s.klite", log_retention_check_interval_ms=1000)
     topic = store.topic("t", retention_ms=0)
+    topic.append(b"first")
     with patch.object(cleaner, step, side_effect=ZeroDivisionError("a bug")):
         manual_clock.advance(1)
     assert "ZeroDivisionError: a bug" in caplog.text
     topic.append(b"a")
     manual_clock.advance(1)
-    assert start_of(store) == 1
+    assert start_of(store) == 2
 
 
 def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_store: Open, tmp_path: Path) -> None:
@@ -589,7 +590,7 @@ def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(op
 def test_log_end_offset_is_stable_while_rows_are_deleted(
     open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(segment_space, "WRITE_SECONDS", 0.0)
+    monkeypatch.setattr(changed_logs, "WRITE_SECONDS", 0.0)
     store = open_store(path)
     topic = store.topic("t")
     for number in range(5):

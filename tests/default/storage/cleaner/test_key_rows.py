@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.errors import InvalidPartitionsError, TopicSettingsError
-from kafkalite.storage.cleaner.key_rows import delete_stale
+from kafkalite.storage.cleaner.changed_logs import update
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.repair import check
 from tests.default.storage.kit import Fault, Killed, abandon
@@ -102,7 +102,7 @@ def test_rows_without_effect_are_deleted(store: Store) -> None:
     store.delete_topic("gone")
     assert rows(store) == 2
     table.alter(key_index=False)
-    delete_stale(engine_of(store))
+    update(engine_of(store))
     assert rows(store) == 0
 
 

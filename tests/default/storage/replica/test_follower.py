@@ -15,6 +15,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import NO_RECORD, Append
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
 from kafkalite.storage import catalog_changes
+from kafkalite.storage.cleaner import changed_logs
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.cleaner.segment_space import _relocate
 from kafkalite.storage.engine import Engine
@@ -154,9 +155,12 @@ def test_copy_of_a_removed_batch_does_not_lower_the_log_end_offset(copies: list[
     log_id = topic._state.log_id(0)
     with engine_of(first).reading, engine_of(first).snapshot() as transaction:
         rows = list(index.batches(transaction, log_id, 0))
+    changed_logs.update(engine_of(first))
     remove_before(engine_of(first), {log_id: 3})
     second.compact()
+    tail = engine_of(first).positions().tail
     _relocate(engine_of(first), {segment.number_of(rows[0].position)})
+    assert engine_of(first).positions().tail > tail
     assert topic.append(b"next").offset == 3
     assert [one.value for one in second.topic("trimmed").read()] == [b"next"]
 
