@@ -39,7 +39,7 @@ from kafkalite.errors import (
     StorePermissionError,
     StoreVersionError,
 )
-from kafkalite.formats.records.checksum import hash64
+from kafkalite.formats.records.checksum import hash_parts
 from kafkalite.log import log
 from kafkalite.storage import catalog, recovery
 from kafkalite.storage.index import checkpoint, index
@@ -59,7 +59,9 @@ OPEN_TIMEOUT: Final = 60.0
 NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
 MAX_DIGESTED_BYTES: Final = 64 * MIB
-"""An index up to this size is compared with the seal's digest. That takes about 20 ms for some 800,000 batches."""
+"""An index up to this size is compared with the seal's digest. That takes about 10 ms for some 800,000 batches."""
+DIGEST_PART: Final = MIB // 4
+"""Bytes to read at once: they stay in the CPU's cache, and need no new pages."""
 
 
 class Opened(NamedTuple):
@@ -440,7 +442,7 @@ def is_trusted(place: Place, fd: int, found: Superblock) -> bool:
         return False
     if found.state is not SuperblockState.SEALED and not _is_cache_kept(fd, found):
         return False
-    if found.index_digest not in (0, _digest(place.index)):
+    if found.index_digest and found.index_digest != _digest(place.index):
         return False
     end = _end_in_index(place)
     if end is None:
@@ -475,7 +477,7 @@ def _digest(path: Path) -> int:
         return 0
     fd = disk.open_file(path, write=False)
     try:
-        return hash64(disk.read(fd, MAX_DIGESTED_BYTES, 0))
+        return hash_parts(disk.read(fd, DIGEST_PART, at) for at in range(0, disk.file_size(fd), DIGEST_PART))
     finally:
         disk.close(fd)
 

@@ -5,6 +5,7 @@ offset and leader epoch can be assigned later, without rereading the records. Th
 the payload, which may be large and is in a buffer of its own, is hashed once and never copied.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 import xxhash
@@ -13,6 +14,14 @@ from kafkalite.errors import UnsupportedError, missing_extra
 
 hash64 = xxhash.xxh3_64_intdigest
 MASK32: Final = 0xFFFF_FFFF
+
+
+def hash_parts(parts: Iterable[bytes]) -> int:
+    """Return `hash64` of the concatenated parts."""
+    state = xxhash.xxh3_64()
+    for part in parts:
+        state.update(part)
+    return state.intdigest()
 
 
 def batch_digest(fields: bytes, payload: bytes | memoryview) -> int:

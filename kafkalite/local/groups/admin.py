@@ -177,7 +177,7 @@ def delete_group(engine: Engine, group_id: str) -> None:
 def delete_unused(engine: Engine, oldest_ms: int) -> int:
     """Delete the consumer groups that have had neither members nor commits since a time (KIP-211).
 
-    Returns the number of groups that there were.
+    Returns the number of keys that the groups had, offsets included.
 
     Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements are kept, because they would otherwise repeat
     finished work.
@@ -193,11 +193,11 @@ def delete_unused(engine: Engine, oldest_ms: int) -> int:
     def decide(group_id: str, snapshot: WritableSnapshot) -> list[Append]:
         return _deletion(snapshot, group_id) if is_unused(snapshot, group_id) else []
 
-    found = engine.read(groups)
-    for group_id in found:
+    count = len(engine.read(Snapshot.state_keys, OFFSETS_LOG, b""))
+    for group_id in engine.read(groups):
         if engine.read(is_unused, group_id) and engine.decide(partial(decide, group_id), waits=False).appends:
             log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
-    return len(found)
+    return count
 
 
 def _activity_times(snapshot: Snapshot, group_id: str) -> Iterator[int]:

@@ -31,9 +31,9 @@ def expire_producers(engine: Engine, oldest_ms: int) -> int:
     """
     if next(published.table(engine, index.PRODUCERS), None) is None:
         return 0
-    numbers = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)]
-    begun = bisect_right(numbers, oldest_ms, key=lambda number: engine.journal.header(number).created_ms)
-    end = segment.position_of(numbers[begun - 1], 0) if begun else 0
+    numbers = range(segment.number_of(engine.positions().tail) + 1)
+    begun = bisect_right(numbers, oldest_ms, key=partial(_created_ms, engine))
+    end = segment.position_of(begun - 1, 0) if begun else 0
 
     def is_idle(transaction: lmdb.Transaction, key: bytes) -> bool:
         _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
@@ -63,6 +63,12 @@ def expire_producers(engine: Engine, oldest_ms: int) -> int:
         if seen_ms <= max(oldest_ms, 0):
             write(renew, log_id)
     return count
+
+
+def _created_ms(engine: Engine, number: int) -> int:
+    """Return when the first segment from this number on was created."""
+    key, _ = next(published.table(engine, index.SEGMENTS, index.SEGMENT_KEY.pack(index.SEGMENT, number)))
+    return engine.journal.header(index.SEGMENT_KEY.unpack(key)[1]).created_ms
 
 
 def _is_before(transaction: lmdb.Transaction, log_id: int, last_offset: int, end: int, oldest_ms: int) -> bool:

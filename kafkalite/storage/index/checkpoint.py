@@ -51,18 +51,19 @@ class _Trailer(NamedTuple):
 
 
 def is_due(environment: Index, place: Place) -> bool:
-    """Return whether the journal has grown enough since the last checkpoint, or the cleaner freed the segment it ends
-    in.
+    """Return whether the journal has grown enough since the last checkpoint.
+
+    If the cleaner has freed the segment that it ends in, it is enough that as much was written as the index has.
     """
-    last = _last_tail(place)
-    ends_in = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last))
-    following = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(last) + 1)
+    tail = _last_tail(place)
+    last = segment.number_of(tail)
     with environment.reading, environment.snapshot() as transaction:
-        rows = index.rows(transaction, index.SEGMENTS, following)
+        rows = index.rows(transaction, index.SEGMENTS, index.SEGMENT_KEY.pack(index.SEGMENT, last + 1))
         growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
-        is_lost = last > 0 and index.get(transaction, ends_in) is None
-        least = max(MIN_GROWTH, environment.map.used_bytes())
-    return is_lost or growth >= least
+        is_lost = tail > 0 and index.get(transaction, index.SEGMENT_KEY.pack(index.SEGMENT, last)) is None
+        positions, size = index.read_positions(transaction), environment.map.used_bytes()
+    written = (segment.number_of(positions.tail) - last) * positions.segment_size  # freed segments have no rows
+    return (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
 
 
 def take(environment: Index, place: Place, flush: Callable[[int], object]) -> None:

@@ -17,11 +17,12 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 import lmdb
+import msgpack
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import internal_logs
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, key_index, ledger, secondary
@@ -59,8 +60,8 @@ class FollowerJournal:
         positions = engine.index.positions()
         self.published = self.end = JournalEnd(positions.tail, positions.chain)
         """Where the index ends, and where the journal ends."""
-        self._indexed = (-1, frozenset[int]())
-        """The logs with a key index, as of an end of the catalog."""
+        self._indexed = (-1, dict[int, bool]())
+        """An end of the catalog, and whether logs had a key index then."""
         self._size = positions.segment_size
         self._is_clean = True
         """False if a failed `append` or `cut` may have left bytes after `end`."""
@@ -234,27 +235,19 @@ class FollowerJournal:
 
     def _write(self, parts: Sequence[_Part], spare: int | None) -> None:
         """Write the rows of these parts, in one transaction."""
-        indexed = self._indexed
 
         def write(transaction: lmdb.Transaction) -> int:
-            self._indexed = indexed
             now = index.read_positions(transaction)
-            self._update_key_indexes(transaction, now.catalog)
             for part in parts:
                 now = self._add_part(transaction, part, now)
                 self._on_progress()
-            self._update_key_indexes(transaction, now.catalog)
             (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
             now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
             index.write_positions(transaction, now)
             disk.step("index commit")
             return transaction.id()
 
-        try:
-            number = self._engine.index.write(write)
-        except BaseException:
-            self._indexed = indexed
-            raise
+        number = self._engine.index.write(write)
         if not number % index.READER_CHECK_INTERVAL:
             self._engine.index.check_readers(number)
 
@@ -272,11 +265,11 @@ class FollowerJournal:
             copy = BatchRow(batch.last_offset, found.position, found.length, batch.max_timestamp, is_copy=True)
             ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
             return now
-        self._add_batch(transaction, found, batch)
+        self._add_batch(transaction, found, batch, now.catalog)
         catalog = batch.last_offset + 1 if found.log_id == CATALOG_LOG else now.catalog
         return now._replace(catalog=catalog, batches=now.batches + 1, records=now.records + batch.count)
 
-    def _add_batch(self, transaction: lmdb.Transaction, found: Frame, batch: Envelope) -> None:
+    def _add_batch(self, transaction: lmdb.Transaction, found: Frame, batch: Envelope, catalog: int) -> None:
         log_id = found.log_id
         end, latest = index.log_end(transaction, log_id)
         if batch.base_offset != end:
@@ -290,21 +283,29 @@ class FollowerJournal:
                 rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), state.encode()))
         if log_id < FIRST_USER_LOG:
             rows += internal_logs.rows(log_id, found.batch)
-        elif log_id in self._indexed[1]:
+        elif self._has_key_index(transaction, log_id, catalog):
             rows += key_index.rows(log_id, found.batch).items()
         if log_id == CATALOG_LOG:
             ledger.mark_affected(transaction, rows)
+            self._build_key_indexes(transaction, rows)
         secondary.write(transaction, rows)
 
-    def _update_key_indexes(self, transaction: lmdb.Transaction, catalog: int) -> None:
-        """After a change of topics: if a key index was switched on, write the rows of earlier records."""
-        known, before = self._indexed
-        if known != catalog:
-            logs = frozenset(key_index.log_ids(transaction))
-            if known >= 0 and logs - before:
-                for log_id in logs - before:
-                    key_index.delete_log_rows(transaction, log_id, self._on_progress)  # rows of an earlier index
-                key_index.KeyIndexBuilder(self._journal, sorted(logs - before), on_progress=self._on_progress).finish(
-                    transaction
-                )
-            self._indexed = catalog, logs
+    def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog: int) -> bool:
+        if self._indexed[0] != catalog:
+            self._indexed = catalog, {}
+        known = self._indexed[1]
+        if log_id not in known:
+            topic = ledger.owner(transaction, log_id)
+            known[log_id] = topic is not None and topic.settings["key_index"]
+        return known[log_id]
+
+    def _build_key_indexes(self, transaction: lmdb.Transaction, facts: ledger.Rows) -> None:
+        """Index the earlier records of the topics whose key index these rows of the catalog are about to switch on."""
+        for key, value in facts:
+            if key[:1] == index.TOPICS and value and msgpack.unpackb(value)["settings"].get("key_index"):
+                topic = read_topic(transaction, key[1:].decode(), -1)
+                if topic is not None and not topic.settings["key_index"]:
+                    for log_id in topic.log_ids:
+                        key_index.delete_log_rows(transaction, log_id, self._on_progress)  # rows of an earlier index
+                    builder = key_index.KeyIndexBuilder(self._journal, topic.log_ids, on_progress=self._on_progress)
+                    builder.finish(transaction)

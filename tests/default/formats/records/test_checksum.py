@@ -30,3 +30,7 @@ def test_without_the_wire_extra_a_v2_batch_says_what_to_install(monkeypatch: pyt
     monkeypatch.setitem(sys.modules, "crc32c", None)
     with pytest.raises(UnsupportedError, match=r"pip install '\.\[wire\]'"):
         kafka_v2.encode([b"value"], base_timestamp=0)
+
+
+def test_parts_have_the_hash_of_their_concatenation() -> None:
+    assert checksum.hash_parts([b"a" * 1000, b"", b"b"]) == checksum.hash64(b"a" * 1000 + b"b")

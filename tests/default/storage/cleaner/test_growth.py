@@ -75,6 +75,18 @@ def test_cost_of_a_cleaning_does_not_depend_on_the_store(open_store: Open, tmp_p
     assert all(one <= other for one, other in zip(large, small, strict=True)), (small, large)
 
 
+def test_idle_cleaning_does_not_read_all_segments(open_store: Open, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s", durability="none", segment_bytes=SEGMENT_BYTES)
+    topic, costs = store.topic("t"), []
+    send(store, 1)
+    for count in (8, 56):
+        for _ in range(count):
+            topic.append(bytes(300_000))
+        clean(store)
+        costs.append(rows_read(lambda: clean(store)))
+    assert costs[1] < costs[0] + 30
+
+
 def test_relocation_reads_only_the_batches_that_it_moves(open_store: Open, tmp_path: Path) -> None:
     def cost(size: int) -> int:
         store = open_store(tmp_path / f"{size}", durability="none", segment_bytes=SEGMENT_BYTES)

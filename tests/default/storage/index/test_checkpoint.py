@@ -150,6 +150,21 @@ def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: P
         assert checkpoint.is_due(engine.index, engine.current_location())
 
 
+@pytest.mark.usefixtures("recoveries")
+def test_a_large_index_is_not_copied_for_each_freed_segment(path: Path) -> None:
+    with kafkalite.connect(path, segment_bytes=512 << 10) as store:
+        engine, busy = engine_of(store), store.topic("busy")
+        store.topic("keys", key_index=True).append_many([b""] * 4000, keys=[b"%250d" % key for key in range(4000)])
+        due = []
+        for number in range(8):
+            busy.append(bytes(500_000))
+            if number == 0:
+                take(store)
+            busy.delete_records(busy.end_offsets())
+            due.append(checkpoint.is_due(engine.index, engine.current_location()))
+        assert (any(due[:3]), due[-1]) == (False, True)
+
+
 def test_journal_before_a_checkpoint_is_not_read(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:

@@ -28,6 +28,7 @@ from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
+from tests.kit.cost import cost_of
 
 PIECE = 10_000
 
@@ -143,6 +144,15 @@ def test_key_that_was_deleted_while_a_topic_had_no_index_stays_deleted(copies: l
         with engine_of(store).reading, engine_of(store).snapshot() as transaction:
             assert key_index.latest(transaction, log_id, b"gone") == NO_RECORD
             assert key_index.latest(transaction, log_id, b"kept") == 1
+
+
+def test_follower_applies_a_change_of_the_catalog_without_reading_other_topics(copies: list[Store]) -> None:
+    first, second = copies
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
+    few = cost_of(lambda: first.topic("few").append(b"x"))
+    for number in range(10):
+        first.topic(f"other-{number}")
+    assert cost_of(lambda: first.topic("many").append(b"x")).rows <= few.rows
 
 
 def test_copy_of_a_removed_batch_does_not_lower_the_log_end_offset(copies: list[Store]) -> None:
