@@ -2,7 +2,7 @@
 
     1  deletes the rows of removed batches; if the log's topic was deleted, all its rows
     2  counts the new batches
-    3  deletes stale rows of the key index, once the log has changed by half as many records as it has keys
+    3  sweeps the key index for stale rows, once the log has changed by half as many records as it has keys
     4  records when retention or compaction will have work, and removes the mark
 
 All this happens under CLEANER and WRITE, in transactions of a few rows: they block appends, and need free pages. A log
@@ -33,15 +33,15 @@ ROWS_PER_LOG: Final = 10
 T = TypeVar("T")
 
 
-def update(engine: Engine) -> None:
-    """Process the changed logs, up to the batches that are published now."""
+def update(engine: Engine, *, finishes_sweeps: bool = False) -> None:
+    """Process the changed logs, up to the batches that are published now.
+
+    Unless `finishes_sweeps`, a log with many keys stays marked: its sweep must not delay retention.
+    """
     with engine.reading, engine.snapshot() as transaction:
         published = engine.index.visible_positions(transaction).published
         log_id = index.next_log(transaction, ledger.CHANGED, 0)
-
-    def step(transaction: lmdb.Transaction, first: int) -> int | None:
-        return _Step(engine, transaction, published).run(first)
-
+    step = _Update(engine, published, finishes_sweeps).step
     while log_id is not None:
         log_id = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, step, log_id)
 
@@ -58,25 +58,27 @@ def sweep_keys(engine: Engine, log_ids: Iterable[int]) -> None:
             has_keys = index.next_log(transaction, index.KEYS, log_id) == log_id
         if has_keys:
             engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, request, log_id)
-    update(engine)
+    update(engine, finishes_sweeps=True)
 
 
-class _Step:
-    """One transaction. A method that returns False has more to do in the next one."""
+class _Update:
+    """One pass over the changed logs. A method that returns False has more to do in the next transaction."""
 
-    def __init__(self, engine: Engine, transaction: lmdb.Transaction, published: int) -> None:
+    _transaction: lmdb.Transaction
+
+    def __init__(self, engine: Engine, published: int, finishes_sweeps: bool) -> None:
+        self._finishes_sweeps = finishes_sweeps
         self._engine = engine
-        self._transaction = transaction
         self._published = published
-        self._deadline = Deadline(WRITE_SECONDS)
-        self._left = ROWS_PER_STEP
-        self._has_deleted = False
+        self._swept_at: dict[int, int] = {}
+        """The end offset of a log at the last step of its unfinished sweep."""
 
-    def run(self, first: int) -> int | None:
+    def step(self, transaction: lmdb.Transaction, first: int) -> int | None:
         """Process the changed logs from `first` on; return the one to continue with, or None."""
-        transaction, topic = self._transaction, None
+        self._transaction, self._left, self._has_deleted, topic = transaction, ROWS_PER_STEP, False, None
         next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
         log_id = index.next_log(transaction, ledger.CHANGED, first)
+        self._deadline = Deadline(WRITE_SECONDS)  # not earlier: another thread may have run until it needed WRITE
         while log_id is not None and self._left > 0:
             if topic is None or not topic.has_log(log_id):
                 topic = ledger.owner(transaction, log_id)
@@ -88,13 +90,13 @@ class _Step:
             disk.step("index commit")
         return log_id
 
-    def _some(self, rows: Iterator[T]) -> tuple[list[T], bool]:
-        """Return as many rows as this transaction may still process, at least one, and whether these are all."""
+    def _some(self, rows: Iterator[T], at_least: int = 1) -> tuple[list[T], bool]:
+        """Return as many rows as this transaction may still process, and whether these are all."""
         found, passed = [], self._deadline.passed
         for row in rows:
             found.append(row)
             self._left -= 1
-            if self._left <= 0 or passed():
+            if (self._left <= 0 or passed()) and len(found) >= at_least:
                 self._left = 0
                 return found, False
         return found, True
@@ -128,7 +130,8 @@ class _Step:
         if not (self._delete_batches(log_id, start) and self._count(log_id)):
             return False
         is_indexed = topic is not None and topic.settings["key_index"]
-        if not (self._sweep(log_id, start) if is_indexed else self._delete_rows(index.KEYS, log_id)):
+        is_swept = self._sweep(log_id, start) if is_indexed else self._delete_rows(index.KEYS, log_id)
+        if not is_swept and self._finishes_sweeps:
             return False
         due_ms = ledger.NEVER
         if topic is not None:
@@ -136,7 +139,7 @@ class _Step:
             if topic.is_compacted:
                 due_ms = min(due_ms, compaction.due_ms(self._engine, transaction, log_id, topic.settings))
         ledger.set_totals(transaction, log_id, due_ms=min(max(0, due_ms), ledger.NEVER))
-        if index.batch_at(transaction, log_id, ledger.totals(transaction, log_id).end) is None:
+        if is_swept and index.batch_at(transaction, log_id, ledger.totals(transaction, log_id).end) is None:
             transaction.delete(key_of(ledger.CHANGED, log_id))
         return True
 
@@ -158,7 +161,10 @@ class _Step:
         known = ledger.totals(transaction, log_id)
         if not known.next_key and start + known.end < known.sweep_at:
             return True
-        rows, is_done = self._some(index.rows(transaction, key_of(index.KEYS, log_id), known.next_key))
+        end, _ = index.log_end(transaction, log_id)
+        added, self._swept_at = end - self._swept_at.get(log_id, end), {log_id: end}
+        keys = index.rows(transaction, key_of(index.KEYS, log_id), known.next_key)
+        rows, is_done = self._some(keys, 4 * added)  # otherwise a writer of new keys could stay ahead forever
         stale: ledger.Rows = [(key, None) for key, value in rows if key_index.ROW.unpack(value)[0] < start]
         index.put_rows(transaction, stale)
         sweep_at = (known.sweep_at if known.next_key else start + known.end) + (len(rows) - len(stale)) // 2

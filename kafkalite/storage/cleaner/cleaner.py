@@ -243,6 +243,7 @@ class Cleaner:
     def _free(self, engine: Engine) -> int:
         """Free the rows and segments of removed records; return the freed bytes."""
         space, path = free_segments(engine), engine.place.path
+        changed_logs.update(engine, finishes_sweeps=True)
         if space.blocked:
             self._defer(RETRY_SECONDS)
             if self._was_blocked:

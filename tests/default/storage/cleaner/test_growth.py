@@ -3,13 +3,14 @@
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.storage.cleaner import cleaner, published, segment_space
+from kafkalite.storage.cleaner import changed_logs, cleaner, published, segment_space
 from kafkalite.storage.index import index, ledger
 from kafkalite.system import clock
 from tests.default.storage.cleaner.test_cleaner import SEGMENT_BYTES, clean, fill
@@ -155,6 +156,26 @@ def test_index_stays_small_under_steady_retention(open_store: Open, path: Path, 
         counts.append(engine_of(store).index.row_count())
     assert max(counts[30:]) <= max(counts[:20]) + 4
     assert len(list(published.table(engine_of(store), index.PRODUCERS))) <= 4
+
+
+def test_cleaning_overtakes_a_writer_of_new_keys(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(changed_logs, "ROWS_PER_STEP", 20)
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic, batches, write = store.topic("t", key_index=True), iter(range(30)), engine_of(store).locks.write
+    holding = write.holding
+
+    def after_an_append(timeout: float | None, call: Callable[..., Any], *arguments: Any) -> Any:
+        if call == engine_of(store).index.write:
+            number = next(batches)
+            topic.append_many([b""] * 50, keys=[b"%02d %d" % (number, key) for key in range(50)])
+        return holding(timeout, call, *arguments)
+
+    topic.append(b"", key=b"0")
+    with patch.object(type(write), "holding", lambda _, *arguments: after_an_append(*arguments)):
+        changed_logs.update(engine_of(store), finishes_sweeps=True)
+    assert next(batches) < 10
 
 
 @pytest.mark.parametrize("table", [ledger.CHANGED, ledger.TOTALS, ledger.SHARES, ledger.LIVE])
