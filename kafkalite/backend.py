@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 P = TypeVar("P")
 """A member's key for one of its partitions. Only the member interprets it."""
+MAX_UNUSED_CLAIMS: Final = 100
+"""Claims of transactional ids that a store handle keeps for later producers, which would otherwise claim them again."""
 
 
 # Reading

@@ -424,7 +424,7 @@ class Producer:
             try:
                 deliveries.append(await self._add(add))
             except SerializationError:  # raise it again, with the record's index in the whole iterable
-                encoder: Any = (self._sync._handles[handle] if isinstance(handle, str) else handle)._encoder
+                encoder = self._sync._target(handle).encoder
                 encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
                 raise
             if not taken:

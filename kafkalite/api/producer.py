@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
 
@@ -31,6 +32,7 @@ from kafkalite.api.writing.delivery import (
     tokens,
 )
 from kafkalite.common.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
+from kafkalite.common.recent import Recent
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
@@ -83,7 +85,7 @@ class CommitHooks(NamedTuple):
 class _Buffer:
     """A topic's open batches by partition, and the partition for records without a key until its batch is full."""
 
-    __slots__ = ("encoder", "open", "scheduled", "sticky", "topic")
+    __slots__ = ("__weakref__", "encoder", "open", "scheduled", "sticky", "topic")
 
     def __init__(self, encoder: TopicEncoder[Any, Any]) -> None:
         self.topic = encoder.state
@@ -166,7 +168,8 @@ class Producer:
         """Reset to no batches and no transaction, initially and in a forked child."""
         self._transaction: Transaction | None = None
         self._targets: dict[object, _SendTarget] = {}
-        self._buffers: dict[TopicState, _Buffer] = {}
+        self._buffers: Recent[TopicState, _Buffer] = Recent(MAX_TARGETS)
+        """The one buffer of each topic. Its batches and targets refer to it."""
         self._open_batches: dict[PendingBatch, _Buffer] = {}
         """All of them, in order: a producer may have sent to far more topics than it has open batches."""
         self._queue = CommitQueue(
@@ -339,9 +342,11 @@ class Producer:
             handle = self._handles.get(topic) or self._handles.setdefault(topic, self._topics(topic))
         encoder = encoder_of(handle, self._backend)
         with self._queue.lock:
-            buffer = self._buffers.get(encoder.state) or self._buffers.setdefault(encoder.state, _Buffer(encoder))
+            buffer = self._buffers.get(encoder.state) or self._buffers.add(encoder.state, _Buffer(encoder))
             if len(self._targets) >= MAX_TARGETS:  # the program may create a handle for each record
                 self._targets.clear()
+            if len(self._handles) > MAX_TARGETS:  # or a topic
+                self._handles.clear()
             target = self._targets[topic] = _SendTarget(handle, buffer)
         return target
 
@@ -373,7 +378,7 @@ class Producer:
             if batch is None:
                 self._hooks.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
                 expires = clock.monotonic() + self._delivery_timeout
-                batch = PendingBatch(self._queue, self._deliver, buffer.topic, partition, expires)
+                batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
                 batch.is_done = not self._waits_for_acks
                 batch.is_scheduled = batches is buffer.scheduled
                 batches[partition] = batch
@@ -488,7 +493,6 @@ class Producer:
         """
         target = self._recent_target(topic)
         buffer = target.buffer
-        handle = self._handles[topic] if isinstance(topic, str) else topic
         if partition is not None:
             target.encoder.check_partition(partition)
         due_ms = due_time(delay, deliver_at, self._writer)
@@ -499,7 +503,7 @@ class Producer:
             if not taken[0]:
                 _refuse_longer(taken[1:])
                 break
-            batches += self._send_columns(handle._encoder, buffer, taken, partition, due_ms, first)
+            batches += self._send_columns(target.encoder, buffer, taken, partition, due_ms, first)
             self._hooks.on_full()
         return delivery_of(PendingGroup(batches))
 
@@ -536,7 +540,7 @@ class Producer:
                 if earlier is not None:
                     self._seal_locked(buffer, earlier)
                 for run in part.split(self._full_at):
-                    batch = PendingBatch(self._queue, self._deliver, buffer.topic, number, expires)
+                    batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, number, expires)
                     batch.seal(run)
                     batch.schedule(due_ms)
                     batch.size = run.size
@@ -636,11 +640,11 @@ class Producer:
         with self._queue.lock:
             return sum(batch.size for batch in self._open_batches)
 
-    def _deliver(self, batch: PendingBatch, deadline: Deadline) -> None:
+    def _deliver(self, buffer: _Buffer, batch: PendingBatch, deadline: Deadline) -> None:
         """Commit a batch now, because a caller is waiting for it. Returns when it is done or the deadline passes."""
         if batch.queue is not self._queue:
             raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
-        self._seal(self._buffers[batch.topic], batch)
+        self._seal(buffer, batch)
         self._queue.commit_until(lambda: batch.is_done, deadline)
 
     # Lingering

@@ -343,7 +343,7 @@ class Topic(Generic[K, V]):
         return self._backend.topics.scheduled(self._backend.topics.recent(self._state), after)
 
     def scheduled_count(self) -> int:
-        """Count the records that are waiting for their due time. This takes about a second for each million.
+        """Count the records that are waiting for their due time.
 
         Returns:
             The number of records that were sent with `delay=` or `deliver_at=`, and are not in the topic yet.

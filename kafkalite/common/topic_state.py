@@ -70,7 +70,7 @@ class TopicState:
         self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
-        self.log_ids = _log_ids(self.extents)
+        self.log_ids = log_ids_of(self.extents)
 
     @property
     def partition_count(self) -> int:
@@ -144,7 +144,8 @@ class TopicStates:
         return found
 
 
-def _log_ids(extents: Sequence[Sequence[int]]) -> Sequence[int]:
+def log_ids_of(extents: Sequence[Sequence[int]]) -> Sequence[int]:
+    """Return the log of each partition, given a topic's extents."""
     ranges = [range(first, first + count) for first, count in extents]
     return ranges[0] if len(ranges) == 1 else [log_id for some in ranges for log_id in some]
 

@@ -6,14 +6,25 @@ Groups and maintenance take as long to import as everything else, so methods imp
 # ruff: noqa: PLC0415
 
 import base64
-import copy
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kafkalite.backend import Backend, Fetched, Member, MemberConfig, Reader, ShareConfig, ShareMember, Source, Writer
+from kafkalite.backend import (
+    MAX_UNUSED_CLAIMS,
+    Backend,
+    Fetched,
+    Member,
+    MemberConfig,
+    Reader,
+    ShareConfig,
+    ShareMember,
+    Source,
+    Writer,
+)
+from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic
@@ -75,8 +86,8 @@ class LocalBackend:
         self._read_only = read_only
         self.is_private = is_private
         self._pid = disk.process_id()
-        self._id_claims: dict[str, TransactionalIdClaim] = {}
-        """This handle's claims of transactional ids. Each is kept until another producer claims the id."""
+        self._id_claims: Recent[str, TransactionalIdClaim] = Recent(MAX_UNUSED_CLAIMS)
+        """This handle's claims of transactional ids. Its producers share one until another handle claims the id."""
 
     @property
     def location(self) -> str:
@@ -245,10 +256,8 @@ class LocalAdmin:
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
         from kafkalite.storage.stats import PartitionWatch
 
-        watch = copy.copy(self._watch) or PartitionWatch(self._engine)  # a copy, so threads need no lock
-        partitions = watch.poll(names)
-        self._watch = watch
-        return partitions
+        self._watch = self._watch or PartitionWatch(self._engine)
+        return self._watch.poll(names)
 
     def ping(self) -> None:
         self._engine.refuse_replaced()

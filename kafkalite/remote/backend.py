@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import (
+    MAX_UNUSED_CLAIMS,
     Admin,
     Backend,
     Fetched,
@@ -23,6 +24,7 @@ from kafkalite.backend import (
     Topics,
     Writer,
 )
+from kafkalite.common.recent import Recent
 from kafkalite.common.topic_state import require_key_index
 from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
@@ -94,8 +96,8 @@ class RemoteBackend:
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
         self._server = server
         self._opener = opener
-        self._transactional: dict[str, TransactionalClients] = {}
-        self._claims: dict[str, SharedClaim] = {}
+        self._transactional: Recent[str, TransactionalClients] = Recent(MAX_UNUSED_CLAIMS)
+        self._claims: Recent[str, SharedClaim] = Recent(MAX_UNUSED_CLAIMS)
         """This handle's claims of transactional ids, on a cluster and on a server. Its producers share them."""
 
     @property
@@ -122,13 +124,13 @@ class RemoteBackend:
         if self._server is not None:
             claim = self._claims.get(name)
             if name is not None and (claim is None or claim.is_fenced):
-                claim = self._claims[name] = SharedClaim()
+                claim = self._claims.add(name, SharedClaim())
             return CommitWriter(self._server, settings, claim)
         clients = self._transactional.get(name)
         if clients is None or clients.is_fenced():
             clients = TransactionalClients(self._cluster, settings)
-        if name is not None:
-            self._transactional[name] = clients
+            if name is not None:
+                self._transactional.add(name, clients)
         return KafkaWriter(self._cluster, self.topics, settings, clients)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:

@@ -132,9 +132,9 @@ class StoredQuery:
         tokens = [token.text for token in tokenize(query)]
         self._usage = columns.usage(self._tree, tokens)
         self._has_final_names = not self._usage.has_star
-        for name in referenced_topics(store, tokens):
-            if self._tree is None or name.lower() in self._usage.tables:
-                self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+        tables = [one for one in tokens if self._tree is None or one.strip('"').lower() in self._usage.tables]
+        for name in referenced_topics(store, tables):
+            self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
         if any(part["class"] == "SUBQUERY" for part in walk(self._tree)):
             self._find_shadowing_fields()
         self._bind()

@@ -4,12 +4,14 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
+from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 import duckdb
 
 from kafkalite import Store, Topic
-from kafkalite.errors import QueryError, UnsupportedError
+from kafkalite.errors import InvalidTopicError, QueryError, StorePermissionError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.declared import TOPIC, read_declaration
 from kafkalite.formats.tables.layout import Layout, sample
@@ -93,7 +95,8 @@ def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:
     exact = {token.strip('"') for token in tokens}
     lowercase = {token.lower() for token in exact}
     matches: dict[str, list[str]] = defaultdict(list)
-    for name in store.topics():
+    existing = list(takewhile(partial(_exists, store), sorted(exact)))
+    for name in existing if len(existing) == len(exact) else store.topics():  # only then can case matter
         if name.lower() in lowercase:
             matches[name.lower()].append(name)
     for lower, names in matches.items():
@@ -101,6 +104,14 @@ def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:
         if len(matches[lower]) != 1:
             raise UnsupportedError(f"topics whose names differ only in case cannot be in one query: {', '.join(names)}")
     return [name for (name,) in matches.values()]
+
+
+def _exists(store: Store, name: str) -> bool:
+    try:
+        store.topic(name, create=False)
+    except (UnknownTopicError, InvalidTopicError, StorePermissionError):
+        return False
+    return True
 
 
 def with_hint(store: Store, query: str, error: QueryError, empty_topics: Sequence[str]) -> QueryError:

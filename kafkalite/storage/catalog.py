@@ -25,6 +25,7 @@ partitions, or to add as many. New partitions always come last, so a partition k
 
 import struct
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import Any, Final
 
 import lmdb
@@ -141,8 +142,9 @@ def read_topic(transaction: lmdb.Transaction, name: str, epoch: int) -> TopicSta
     return None if row is None else TopicState(name, msgpack.unpackb(row), epoch)
 
 
-def topic_names(transaction: lmdb.Transaction) -> list[str]:
-    return [key[1:].decode() for key, _ in index.rows(transaction, index.TOPICS)]
+def topic_names(transaction: lmdb.Transaction, first: str = "", limit: int | None = None) -> list[str]:
+    found = islice(index.rows(transaction, index.TOPICS, index.topic_key(first)), limit)
+    return [key[1:].decode() for key, _ in found]
 
 
 def topics_in(columns: Columns) -> list[TopicState]:

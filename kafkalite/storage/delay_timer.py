@@ -76,8 +76,10 @@ class DelayTimer:
                 raise
 
     def _fire(self, at: float) -> None:
+        """Make a step. A timer that another has replaced leaves that one set, or they would multiply."""
         if at <= self._fires_at:
-            self._fires_at = math.inf
+            if at == self._fires_at:
+                self._fires_at = math.inf
             self._fire_after(self._step())
 
     def _step(self) -> float:

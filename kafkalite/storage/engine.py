@@ -585,9 +585,10 @@ class Engine:
             f"there is no topic {name!r} in {self.place.path}: create it with store.topic({name!r})"
         )
 
-    def topic_names(self) -> list[str]:
+    def topic_names(self, first: str = "", limit: int | None = None) -> list[str]:
+        """Return the names of the topics, in order from `first` on."""
         with self.reading, self.snapshot() as transaction:
-            return catalog.topic_names(transaction)
+            return catalog.topic_names(transaction, first, limit)
 
     def current(self, topic: TopicState) -> TopicState:
         """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its

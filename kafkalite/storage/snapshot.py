@@ -13,7 +13,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
-from kafkalite.storage.index import index, key_index, secondary
+from kafkalite.storage.index import index, key_index, ledger, secondary
 from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 Change = Callable[[lmdb.Transaction], object]
@@ -50,9 +50,7 @@ class Snapshot:
 
     def topic_of_log(self, log_id: int) -> TopicState | None:
         """Return the state of the topic that has this log as a partition, or None if there is none."""
-        key = next(self._secondary(secondary.TOPIC_BY_LOG, log_id.to_bytes(4)), None)
-        found = None if key is None else self.topic(key[4:].decode())
-        return found if found is not None and found.has_log(log_id) else None
+        return ledger.owner(self.lmdb_transaction, log_id)
 
     def topics_since(self, log_id: int, known: Iterable[str]) -> tuple[int, list[str]]:
         """Return a log id for the next call, and sorted topic names: those created since the call that returned

@@ -7,8 +7,9 @@ cut.
 
 `PartitionWatch` has the statistics of each partition. The first poll reads every row of the offset index and the header
 of its batch, later ones only the new rows. Headers are needed because an offset may have no record: transaction
-markers, aborted transactions, compaction and repairs leave gaps. Each snapshot lasts a few milliseconds, so a watcher
-does not let the index grow.
+markers, aborted transactions, compaction and repairs leave gaps. When retention moves a log's start, only the rows up
+to the next of its subtotals are read again. Each snapshot lasts a few milliseconds, so a watcher does not let the index
+grow.
 """
 
 from bisect import bisect_left
@@ -21,7 +22,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.common.topic_state import log_ids_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
@@ -31,11 +32,13 @@ from kafkalite.storage.index import index, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.journal import frame, upload_state
 from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
 ROWS_PER_STEP: Final = 1000
+ROWS_PER_SUBTOTAL: Final = 100
 _TOTALS: Final = secondary.TOPIC_COUNT, secondary.PARTITION_COUNT
 _HEADER: Final = Struct(">q13xhi16xq6xi")
 """Base offset, attributes, last offset delta, producer id and record count of a batch's header."""
@@ -91,8 +94,8 @@ def _unpublished_bytes(positions: Positions) -> int:
 class _Counted(NamedTuple):
     """How far a log was counted."""
 
-    state: object = None
-    """The log start offset and the progress of compaction. If they change, the log is counted again."""
+    cleaned: object = None
+    """The progress of compaction. If it changes, the log is counted again."""
     start: int = 0
     end: int = 0
     size: int = 0
@@ -106,59 +109,58 @@ class _Counted(NamedTuple):
     markers: int = 0
     appended_end: int = 0
     """The end of what `appended` and `markers` include: past `end` while a log is counted again."""
+    subtotals: tuple[tuple[int, int, int], ...] = ()
+    """Earlier values of `end`, `size` and `records`, at which no transaction was open."""
+    rows: int = 0
+    """The batches since the last subtotal."""
+    removed: tuple[int, int] = 0, 0
+    """The part of `size` and `records` that lies before `start`."""
+
+    def stats(self, topic: str, partition: int) -> PartitionStats:
+        size, records = self.size - self.removed[0], None if self.is_damaged else self.records - self.removed[1]
+        return PartitionStats(
+            topic, partition, self.start, self.end, size, self.appended, records, self.end - self.markers
+        )
 
 
 class PartitionWatch:
-    """The statistics of the partitions of a store, for a caller that polls repeatedly."""
+    """The statistics of the partitions of a store, for callers that poll repeatedly.
+
+    Threads need no lock: each count is immutable, and valid whichever thread stores its own last.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._catalog = -1
-        self._rows: Mapping[str, bytes] = {}
-        """The catalog's rows of the topics that were polled so far."""
-        self._has_all = False
-        self._topics: dict[str, TopicState] = {}
+        self._all: tuple[int, Mapping[str, Sequence[int]]] = -1, {}
+        """A version of the catalog, and the logs of all its topics."""
         self._logs: dict[int, _Counted] = {}
 
     def poll(self, names: Sequence[str] = ()) -> list[PartitionStats]:
         """Return the current statistics of these topics, or of all. Raises `UnknownTopicError`, `ClosedError`."""
-        self._read_topics(self._engine, names)
-        for name in names:
-            if name not in self._topics:
-                raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
-        topics = [self._topics[name] for name in names or self._topics]
-        self._count(self._engine, [log_id for topic in topics for log_id in topic.log_ids])
+        topics = self._engine.read(_logs_of, names) if names else self._all_logs()
+        counted = self._count([log_id for log_ids in topics.values() for log_id in log_ids])
+        self._logs.update(counted)
+        if len(self._logs) > 2 * self._engine.read(Snapshot.partition_count):  # most belong to deleted topics
+            existing = {log_id for log_ids in self._all_logs().values() for log_id in log_ids}
+            self._logs = {log_id: log for log_id, log in self._logs.copy().items() if log_id in existing}
         return [
-            PartitionStats(
-                topic.name, partition, log.start, log.end, log.size, log.appended,
-                None if log.is_damaged else log.records, log.end - log.markers,
-            )
-            for topic in topics
-            for partition, log in enumerate(map(self._logs.__getitem__, topic.log_ids))
-        ]  # fmt: skip
-
-    def _read_topics(self, engine: Engine, names: Sequence[str]) -> None:
-        """Update these topics and those of earlier polls, or all. Forget the logs of those that were deleted."""
-        with engine.reading, engine.snapshot() as transaction:
-            epoch = engine.index.visible_positions(transaction).catalog
-            if epoch == self._catalog and (self._has_all or (names and self._rows.keys() >= set(names))):
-                return
-            has_all = self._has_all or not names
-            if has_all:
-                rows = {key[1:].decode(): value for key, value in index.rows(transaction, index.TOPICS)}
-            else:
-                found = {name: index.get(transaction, index.topic_key(name)) for name in {*self._rows, *names}}
-                rows = {name: value for name, value in found.items() if value is not None}
-        topics = [
-            self._topics[name] if self._rows.get(name) == value else TopicState(name, msgpack.unpackb(value), epoch)
-            for name, value in rows.items()
+            counted[log_id].stats(name, partition)
+            for name in names or topics
+            for partition, log_id in enumerate(topics[name])
         ]
-        self._topics, self._rows = {topic.name: topic for topic in topics}, rows
-        self._catalog, self._has_all = epoch, has_all
-        self._logs = {one: self._logs[one] for topic in topics for one in topic.log_ids if one in self._logs}
 
-    def _count(self, engine: Engine, log_ids: Sequence[int]) -> None:
-        self._logs = logs = dict(self._logs)  # a shallow copy of this watch shares nothing that changes
+    def _all_logs(self) -> Mapping[str, Sequence[int]]:
+        with self._engine.reading, self._engine.snapshot() as transaction:
+            epoch, (known_epoch, topics) = index.read_positions(transaction).catalog, self._all
+            if epoch == known_epoch:
+                return topics
+            rows = list(index.rows(transaction, index.TOPICS))
+        topics = {key[1:].decode(): log_ids_of(msgpack.unpackb(value)["logs"]) for key, value in rows}
+        self._all = epoch, topics
+        return topics
+
+    def _count(self, log_ids: Sequence[int]) -> dict[int, _Counted]:
+        engine, logs = self._engine, {log_id: self._logs.get(log_id, _Counted()) for log_id in log_ids}
         left = list(reversed(log_ids))
         while left:
             with engine.reading, engine.snapshot() as transaction:
@@ -166,7 +168,7 @@ class PartitionWatch:
                 deadline = Deadline(SNAPSHOT_SECONDS)
                 while left and not deadline.passed():
                     log_id = left[-1]
-                    known = _current(transaction, log_id, logs.get(log_id, _Counted()))
+                    known = _current(transaction, engine.journal, log_id, logs[log_id])
                     rows = list(islice(index.batches(transaction, log_id, known.end), ROWS_PER_STEP))
                     visible = [row for row in rows if row.position < published or row.is_copy]
                     logs[log_id] = _add_batches(engine.journal, known, visible) if visible else known
@@ -174,23 +176,40 @@ class PartitionWatch:
                         break
                     if len(visible) < ROWS_PER_STEP:
                         left.pop()
+        return logs
 
 
-def _current(transaction: lmdb.Transaction, log_id: int, known: _Counted) -> _Counted:
-    """Return `known`, or a count that restarts at the log start offset if the log was cleaned."""
-    start = index.log_bounds(transaction, log_id)[0]
-    state = start, index.cleaned(transaction, log_id)
-    if state == known.state:
+def _logs_of(snapshot: Snapshot, names: Sequence[str]) -> Mapping[str, Sequence[int]]:
+    found = {}
+    for name in names:
+        if (topic := snapshot.topic(name)) is None:
+            raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
+        found[name] = topic.log_ids
+    return found
+
+
+def _current(transaction: lmdb.Transaction, journal: Journal, log_id: int, known: _Counted) -> _Counted:
+    """Return `known` without what retention has removed, or else a count that restarts at the log start offset."""
+    start, cleaned = index.log_bounds(transaction, log_id)[0], index.cleaned(transaction, log_id)
+    if (start, cleaned) == (known.start, known.cleaned):
         return known
-    return _Counted(
-        state, start, start, appended=known.appended, markers=known.markers, appended_end=known.appended_end
+    restarted = _Counted(
+        cleaned, start, start, appended=known.appended, markers=known.markers, appended_end=known.appended_end
     )
+    subtotals = known.subtotals[bisect_left(known.subtotals, (start,)) :]
+    if cleaned != known.cleaned or known.is_damaged or not subtotals:
+        return restarted
+    end, size, records = subtotals[0]
+    head = _add_batches(journal, restarted, list(islice(index.batches(transaction, log_id, start, end), ROWS_PER_STEP)))
+    if head.end != end or head.undecided:
+        return restarted
+    return known._replace(start=start, subtotals=subtotals, removed=(size - head.size, records - head.records))
 
 
 def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) -> _Counted:
     """Count a log's next batches. Stop before one that is unreadable for the first time."""
-    state, start, end, size, records, undecided, unreadable, is_damaged, appended, markers, appended_end = known
-    undecided = dict(undecided)
+    end, size, records, undecided, unreadable, is_damaged, appended, markers, appended_end = known[2:11]
+    undecided, subtotals, since_subtotal = dict(undecided), [], known.rows
     for row in rows:
         is_new = row.last_offset >= appended_end
         try:
@@ -213,9 +232,14 @@ def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) ->
         size += row.length
         if is_new:
             appended += row.length
+        since_subtotal += 1
+        if since_subtotal >= ROWS_PER_SUBTOTAL and not undecided:
+            subtotals.append((end, size, records))
+            since_subtotal = 0
     return _Counted(
-        state, start, end, size, records, undecided, unreadable, is_damaged, appended, markers, max(end, appended_end)
-    )
+        known.cleaned, known.start, end, size, records, undecided, unreadable, is_damaged, appended, markers,
+        max(end, appended_end), known.subtotals + tuple(subtotals), since_subtotal, known.removed,
+    )  # fmt: skip
 
 
 def _summary(journal: Journal, row: BatchRow, start: int) -> tuple[int, int, int]:

@@ -30,6 +30,7 @@ from kafkalite.local.groups.group_log import (
     Committed,
     TopicLookup,
     belongs_to,
+    committed,
     existing_topic,
     groups,
     load_live_group,
@@ -123,8 +124,8 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
             topics = TopicLookup(snapshot)
             starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
             return share_groups.restart(engine, snapshot, group_id, starts)
-        committed = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
-        records = offset_records(snapshot, group_id, committed)
+        commits = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
+        records = offset_records(snapshot, group_id, commits)
         return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
     engine.decide(decide)
@@ -140,14 +141,17 @@ def alter_settings(engine: Engine, group_id: str, changes: Mapping[str, Any]) ->
     engine.decide(decide)
 
 
-def read_offsets(engine: Engine, group_id: str) -> dict[TopicPartition, Committed]:
-    """Return a group's committed offsets for all existing topics."""
+def read_offsets(
+    engine: Engine, group_id: str, wanted: Iterable[TopicPartition] | None = None
+) -> dict[TopicPartition, Committed]:
+    """Return a group's committed offsets for these partitions, or for all. Deleted topics are omitted."""
 
     def offsets(snapshot: Snapshot) -> dict[TopicPartition, Committed]:
         topics = TopicLookup(snapshot)
+        named = (committed(snapshot, group_id, *one) for one in wanted or () if topics.named(one.topic))
         return {
             TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
-            for one in _commits(snapshot, group_id)
+            for one in (_commits(snapshot, group_id) if wanted is None else filter(None, named))
             if (topic := topics.named(one.topic)) is not None and belongs_to(one, topic)
         }
 

@@ -383,7 +383,7 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
     start, end, row = engine.read(find)
     if row is None:
         return end, None
-    reader = LogReader(engine, topic, partition, max(row.last_offset, start))
+    reader = LogReader(engine, topic, partition, max(row.last_offset, start), row.last_offset + 1)
     reader.reads_committed = False  # a reader that begins here waits for an open transaction
     while reader.offset < end:
         found = reader.next_batch()

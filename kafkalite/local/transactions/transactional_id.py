@@ -7,6 +7,7 @@ rules). Each commit under that id appends such a record too. This happens under 
 from typing import Final
 
 from kafkalite.common.operation import Append, new_producer_id
+from kafkalite.common.recent import Recent
 from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
 from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.storage.engine import Engine
@@ -64,9 +65,9 @@ class TransactionalIdClaim:
         return step(self._engine, snapshot, self.name, event)[1]
 
 
-def claim_of(engine: Engine, name: str, known: dict[str, TransactionalIdClaim]) -> TransactionalIdClaim:
+def claim_of(engine: Engine, name: str, known: Recent[str, TransactionalIdClaim]) -> TransactionalIdClaim:
     """Return the known identity with this name, or a new one if there is none or it was fenced."""
     found = known.get(name)
     if found is None or found.is_fenced():
-        found = known[name] = TransactionalIdClaim(engine, name)
+        found = known.add(name, TransactionalIdClaim(engine, name))
     return found

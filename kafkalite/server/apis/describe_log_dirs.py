@@ -1,7 +1,9 @@
 """DescribeLogDirs, versions 1 to 5: the store as the only directory, and the size of each partition in its journal."""
 
+import contextlib
 from itertools import groupby
 
+from kafkalite.errors import UnknownTopicError
 from kafkalite.protocol.apis.describe_log_dirs import (
     DESCRIBE_LOG_DIRS,
     DescribeLogDirsPartition,
@@ -26,10 +28,12 @@ async def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> Desc
 def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], results=())
-    found = call.broker.store.admin.partition_stats()
-    if request.topics is not None:
-        wanted = {(topic.topic, number) for topic in request.topics for number in topic.partitions}
-        found = [one for one in found if (one.topic, one.partition) in wanted]
+    admin = call.broker.store.admin
+    found = admin.partition_stats() if request.topics is None else []
+    wanted = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
+    for name in sorted({name for name, _ in wanted}):
+        with contextlib.suppress(UnknownTopicError):
+            found += [one for one in admin.partition_stats(name) if (name, one.partition) in wanted]
     topics = [
         DescribeLogDirsTopic(
             name=name,

@@ -1,6 +1,6 @@
 """DescribeTopicPartitions, version 0: topics and their partitions in the order of names, page by page."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
@@ -23,6 +23,7 @@ from kafkalite.system.loop.threads import READS
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
 """The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""
+NAMES_PER_READ = 100
 
 
 async def describe_topic_partitions(
@@ -39,12 +40,10 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
         return DescribeTopicPartitionsResponse(
             topics=[_topic(name, NO_UUID, (), call, ErrorCode.INVALID_REQUEST) for name in names]
         )
-    if not names:
-        names = [one.name for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
     first_name, first = ("", 0) if cursor is None else (cursor.topic_name, cursor.partition_index)
     remaining = max(1, min(request.response_partition_limit, MAX_PARTITIONS_PER_REQUEST))
     topics: list[DescribeTopicPartitionsResponseTopic] = []
-    for name in names:
+    for name in names or _visible_topics(first_name, call):
         if name < first_name:
             continue
         start = first if name == first_name else 0
@@ -65,6 +64,13 @@ def _page(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicP
                 topics=topics, next_cursor=Cursor(topic_name=name, partition_index=numbers[-1] + 1)
             )
     return DescribeTopicPartitionsResponse(topics=topics)
+
+
+def _visible_topics(first: str, call: Call) -> Iterator[str]:
+    """Yield the topics that the client may describe, from this name on. A page reads few more than it needs."""
+    while names := call.broker.engine.topic_names(first, NAMES_PER_READ):
+        yield from (name for name in names if call.allows("TOPIC", name))
+        first = names[-1] + "\0"
 
 
 def _topic(

@@ -2,7 +2,7 @@
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.local.transactions.state_machine import TransactionalId, TransactionalIdState
-from kafkalite.local.transactions.transaction_log import transactional_ids
+from kafkalite.local.transactions.transaction_log import open_transactions, transactional_ids
 from kafkalite.protocol.apis.list_transactions import (
     LIST_TRANSACTIONS,
     ListTransactionsRequest,
@@ -38,8 +38,9 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
 
 def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalId]:
     engine, found = call.broker.engine, []
+    is_open = set(request.state_filters) == {TransactionalIdState.ONGOING.kafka_name}
     if call.broker.is_coordinator:  # clients ask every broker
-        found = engine.read(lambda snapshot: list(transactional_ids(snapshot)))
+        found = engine.read(open_transactions if is_open else lambda snapshot: list(transactional_ids(snapshot)))
     states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), clock.now_ms()
     by_name = {
         one.name: one

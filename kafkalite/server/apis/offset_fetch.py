@@ -72,12 +72,23 @@ def _group(
         call.broker.check_is_coordinator()
         call.broker.coordinator.groups.consumer.refuse_stale(group_id, member_id or "", epoch)
         unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end at any time
-        offsets = read_offsets(call.broker.engine, group_id)
+        offsets = read_offsets(call.broker.engine, group_id, None if topics is None else _named(topics, call))
         offsets |= {one: UNSTABLE for one in unstable if topics is not None or one in offsets}
     except KafkaliteError as error:
         return OffsetFetchResponseGroup(group_id=group_id, topics=(), error_code=code_of(error))
     found = _all(offsets, call) if topics is None else [_requested_topic(topic, offsets, call) for topic in topics]
     return OffsetFetchResponseGroup(group_id=group_id, topics=found)
+
+
+def _named(topics: Sequence[OffsetFetchRequestTopic], call: Call) -> set[TopicPartition]:
+    """Return the requested partitions that exist."""
+    found: set[TopicPartition] = set()
+    for topic in topics:
+        with contextlib.suppress(UnknownTopicError):
+            state = call.broker.topics.find(topic.name, topic.topic_id)
+            numbers = range(state.partition_count)
+            found.update(TopicPartition(state.name, one) for one in topic.partition_indexes if one in numbers)
+    return found
 
 
 def _requested_topic(

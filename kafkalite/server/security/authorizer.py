@@ -62,9 +62,15 @@ class Rules:
         self.is_open = acls is None
         self.restriction = restriction
         """The store's restriction when its ACLs were read; see `storage.access.acls`."""
-        self._acls: defaultdict[str, list[Acl]] = defaultdict(list)  # by principal: a store may have very many
+        self._acls: defaultdict[str, dict[str, list[Acl]]] = defaultdict(dict)
+        """By principal and resource name: a store may have very many."""
+        self._prefix_lengths: set[int] = set()
         for acl in acls or ():
-            self._acls[acl.principal].append(acl._replace(host=address_of(acl.host) or acl.host))
+            canonical = acl._replace(host=address_of(acl.host) or acl.host)
+            self._acls[acl.principal].setdefault(acl.resource_name, []).append(canonical)
+            if acl.pattern_type == "PREFIXED":
+                self._prefix_lengths.add(len(acl.resource_name))
+        self.allows_some = lru_cache(MAX_CACHED_DECISIONS)(self._allows_some)
         self._super_users = frozenset(super_users)
         self._cached_allows = lru_cache(MAX_CACHED_DECISIONS)(self._allows)
 
@@ -84,7 +90,7 @@ class Rules:
         found = self._cached_allows if len(name) <= MAX_CACHED_NAME_LENGTH else self._allows
         return found(client, operation, kind, name)
 
-    def allows_some(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> bool:
+    def _allows_some(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> bool:
         """Return whether the client may be allowed this operation on some resource of this type."""
         if self.is_open or client.principal in self._super_users:
             return True
@@ -97,11 +103,16 @@ class Rules:
             return True
         if needs_administrator(operation, kind, name) and not self._allows(client, "ALTER", "CLUSTER", CLUSTER):
             return False
-        return {acl.permission for acl in self._applicable(client, operation, kind) if has_name(acl, name)} == {"ALLOW"}
+        names = {name, ANY, *(name[:length] for length in self._prefix_lengths)}
+        found = self._applicable(client, operation, kind, names)
+        return {acl.permission for acl in found if has_name(acl, name)} == {"ALLOW"}
 
-    def _applicable(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> list[Acl]:
-        """Return the ACLs that apply to this client, operation and resource type, for any name."""
-        acls = chain.from_iterable(self._acls.get(principal, ()) for principal in (client.principal, EVERYONE))
+    def _applicable(
+        self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, names: Iterable[str] = ()
+    ) -> list[Acl]:
+        """Return the ACLs that apply to this client, operation and resource type: with these names, or with any."""
+        own = [self._acls.get(principal, {}) for principal in (client.principal, EVERYONE)]
+        acls = chain.from_iterable(by_name.get(name, ()) for by_name in own for name in names or by_name)
         return [acl for acl in acls if acl.resource_type == kind and _applies_to(acl, client, operation)]
 
 

@@ -1,0 +1,213 @@
+"""A store that fills up with unrelated things, and operations whose cost must not depend on them.
+
+The regression tests count the work of each operation at two sizes, and `tests.benchmarks.growth` times it at three.
+"""
+
+import itertools
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+import kafkalite
+from kafkalite import Acl, Store, Topic, TopicPartition
+
+A_YEAR: Final = 365 * 86_400
+PATIENCE: Final = 60
+EVENTS: Final = TopicPartition("events", 0)
+START_MS: Final = 1_700_000_000_000
+
+_numbers = itertools.count(1_000_000)
+
+
+def unique(prefix: str) -> str:
+    """Return a name that was not used before. Names with one prefix have the same length."""
+    return f"{prefix}-{next(_numbers)}"
+
+
+def prepare(store: Store) -> None:
+    """Create the topics and groups that the operations use."""
+    store.topic("events", key_index=True).append(b"first", key=b"key", timestamp_ms=START_MS)
+    for name in ("other", "mails"):
+        store.topic(name).append(b"first")
+    store.admin.alter_offsets("billing", {EVENTS: 0})
+
+
+# What a store fills up with
+
+
+def add_topics(store: Store, count: int) -> None:
+    for _ in range(count):
+        store.topic(unique("account")).append(b"opened")
+
+
+def add_batches(store: Store, count: int) -> None:
+    topic = store.topic("events")
+    for _ in range(count):
+        topic.append(b"value", key=b"busy")
+
+
+def add_keys(store: Store, count: int) -> None:
+    keys = [unique("key").encode() for _ in range(count)]
+    for first in range(0, count, 100):
+        store.topic("events").append_many(keys[first : first + 100], keys=keys[first : first + 100])
+
+
+def add_groups(store: Store, count: int) -> None:
+    """Add groups that have offsets and settings. Every fourth had a member, and as many are share groups."""
+    for number in range(count):
+        name = unique("group")
+        if number % 4 == 0:
+            with store.share_group(name, "other") as workers:
+                workers.accept(workers.poll(timeout=PATIENCE)[0])
+        elif number % 4 == 1:
+            with store.consumer_group(name, "other") as group:
+                group.poll(timeout=PATIENCE)
+            store.admin.alter_group(name, consumer_session_timeout_ms=50_000)
+        else:
+            store.admin.alter_offsets(name, {TopicPartition("other", 0): 0})
+
+
+def add_transactional_ids(store: Store, count: int) -> None:
+    for _ in range(count):
+        _transact(store, unique("id"), "other")
+
+
+def add_scheduled_records(store: Store, count: int) -> None:
+    """Schedule records for a topic that the operations use, and every tenth for a topic of its own."""
+    mails = store.topic("mails")
+    for number in range(count):
+        (mails if number % 10 else store.topic(unique("reminders"))).append(b"later", delay=A_YEAR + number)
+
+
+def add_acls(store: Store, count: int) -> None:
+    everything = [
+        Acl("User:ANONYMOUS", "ALL", kind, "kafka-cluster" if kind == "CLUSTER" else "*")
+        for kind in ("CLUSTER", "TOPIC", "GROUP", "TRANSACTIONAL_ID")
+    ]
+    store.admin.add_acls(*everything, *(Acl("User:ANONYMOUS", "ALL", "TOPIC", unique("acl")) for _ in range(count)))
+
+
+FILLERS: Final[dict[str, Callable[[Store, int], None]]] = {
+    "topics": add_topics,
+    "batches": add_batches,
+    "keys": add_keys,
+    "groups": add_groups,
+    "transactional ids": add_transactional_ids,
+    "scheduled records": add_scheduled_records,
+    "ACLs": add_acls,
+}
+
+# Operations. Each function makes its preparations, and returns the part to measure.
+
+Operation = Callable[[Store], Callable[[], object]]
+
+
+def _plain(operation: Callable[[Store], object]) -> Operation:
+    return lambda store: partial(operation, store)
+
+
+def _on(name: str, operation: Callable[[Topic[bytes, bytes | None]], object]) -> Operation:
+    return lambda store: partial(operation, store.topic(name))
+
+
+def _new_topic(store: Store) -> str:
+    name = unique("new")
+    store.topic(name).append_many([b"a", b"b"])
+    return name
+
+
+def _transact(store: Store, name: str, topic: str = "mails") -> None:
+    with store.producer(transactional_id=name) as producer, producer.transaction() as transaction:
+        transaction.send(topic, b"value")
+
+
+def _send(store: Store) -> None:
+    with store.producer() as producer:
+        producer.send("events", b"value", key=b"sent").result()
+
+
+def _read_and_write(store: Store) -> None:
+    with store.transaction() as transaction:
+        transaction.get("events", b"key")
+        transaction.send("events", b"value", key=b"written")
+
+
+def _consume(store: Store, topic: str, group_id: str = "") -> None:
+    with store.consumer_group(group_id or unique("readers"), topic) as group:
+        assert group.poll(timeout=PATIENCE)
+        group.commit()
+        group.lag()
+        group.members()
+
+
+def _work(store: Store, topic: str, group_id: str = "") -> None:
+    with store.share_group(group_id or unique("workers"), topic) as workers:
+        for record in workers.poll(timeout=PATIENCE):
+            workers.accept(record)
+        workers.lag()
+
+
+def _delete_topic(store: Store) -> Callable[[], object]:
+    name = _new_topic(store)
+    store.admin.alter_offsets("billing", {TopicPartition(name, 0): 1})
+    store.topic(name).append(b"later", delay=A_YEAR)
+    return partial(store.delete_topic, name)
+
+
+def _with_group(run: Callable[[Store, str, str], None], operation: Callable[[Store, str], object]) -> Operation:
+    def prepared(store: Store) -> Callable[[], object]:
+        run(store, _new_topic(store), group_id := unique("finished"))
+        return partial(operation, store, group_id)
+
+    return prepared
+
+
+def _change_acls(store: Store) -> None:
+    acl = Acl("User:bob", "READ", "TOPIC", unique("acl"))
+    store.admin.add_acls(acl)
+    store.admin.delete_acls(acl)
+
+
+OPERATIONS: Final[dict[str, Operation]] = {
+    "create a topic": _plain(lambda store: store.topic(unique("new.topic"))),
+    "open a topic": _plain(lambda store: store.topic("events").settings),
+    "alter a topic": lambda store: partial(store.topic(_new_topic(store)).alter, partitions=2, max_message_bytes=10**6),
+    "delete a topic": _delete_topic,
+    "delete records": lambda store: partial(store.topic(_new_topic(store)).delete_records, {0: 1}),
+    "append": _on("events", lambda topic: topic.append(b"value", key=b"appended")),
+    "send": _plain(_send),
+    "schedule a record": _on("mails", lambda topic: topic.append(b"later", delay=2 * A_YEAR)),
+    "count scheduled records": _on("mails", lambda topic: topic.scheduled_count()),
+    "look up a key": _on("events", lambda topic: topic.get(b"key")),
+    "look up a missing key": _on("events", lambda topic: topic.get(b"missing")),
+    "read a topic": lambda store: partial(lambda name: list(store.read([name])), _new_topic(store)),
+    "tail": _on("events", lambda topic: list(topic.tail(1))),
+    "end offsets": _on("events", lambda topic: topic.end_offsets()),
+    "offsets for a time": _on("events", lambda topic: topic.offsets_for_time(datetime.now(UTC))),
+    "transaction": _plain(_read_and_write),
+    "claim a transactional id": _plain(lambda store: _transact(store, unique("claimed"))),
+    "join a consumer group": lambda store: partial(_consume, store, _new_topic(store)),
+    "join a share group": lambda store: partial(_work, store, _new_topic(store)),
+    "describe a group": _with_group(_consume, lambda store, name: store.admin.groups(name)),
+    "describe a share group": _with_group(_work, lambda store, name: store.admin.groups(name)),
+    "delete a group": _with_group(_consume, lambda store, name: store.admin.delete_group(name)),
+    "delete a share group": _with_group(_work, lambda store, name: store.admin.delete_group(name)),
+    "alter offsets": _plain(lambda store: store.admin.alter_offsets("billing", {EVENTS: 1})),
+    "configure a group": _plain(lambda store: store.admin.alter_group(unique("g"), consumer_session_timeout_ms=50_000)),
+    "store statistics": _plain(lambda store: store.admin.stats()),
+    "partition statistics": lambda store: partial(store.admin.partition_stats, _new_topic(store)),
+    "store settings": _plain(lambda store: (store.settings, store.admin.cluster_id)),
+    "ping": _plain(Store.ping),
+    "flush": _plain(Store.flush),
+    "change ACLs": _plain(_change_acls),
+    "SQL query": lambda store: partial(
+        lambda name: list(store.sql(f'SELECT count(*) FROM "{name}"')), _new_topic(store)
+    ),
+    "connect and append": _plain(lambda store: _connect_and_append(store.location)),
+}
+
+
+def _connect_and_append(location: str) -> None:
+    with kafkalite.connect(location) as store:
+        store.topic("events").append(b"value", key=b"appended")
