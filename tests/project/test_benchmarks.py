@@ -3,11 +3,12 @@
 import json
 import sys
 from pathlib import Path
+from xml.etree import ElementTree as ET
 
 import pytest
 
 import kafkalite
-from tests.benchmarks import appends, replicas, report
+from tests.benchmarks import appends, growth, replicas, report
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -56,6 +57,17 @@ def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture
     assert appends.main(["--quick", "--directory", str(tmp_path)]) == 0
     shown = capsys.readouterr().out
     assert [row.name for one in appends.EXPERIMENTS for row in one.rows if row.name not in shown] == []
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("section", [one.things for one in growth.SECTIONS])
+def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
+    page = tmp_path / PAGE.name
+    page.write_bytes(PAGE.read_bytes())
+    assert growth.main(["--quick", "--only", section, "--markdown", str(page), "--directory", str(tmp_path)]) == 0
+    title = f"1 to 100 {section}"
+    assert f"| {title} " in page.read_text("utf-8")
+    assert title in ET.parse(tmp_path / growth.IMAGE).getroot().itertext()
 
 
 def test_a_ratio_above_one_is_in_favour_of_kafkalite_for_rates_and_for_costs(outcome: report.Outcome) -> None:
