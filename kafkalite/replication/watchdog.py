@@ -1,8 +1,11 @@
-"""Watchdog: verifies every second that a replica can write.
+"""Watchdog: verifies every second that a replica with work can write.
 
 Heartbeats show only that a process runs. So a thread does what a commit needs: it takes the locks, prepares the next
 segment, writes to the journal and the index, and flushes. A disk that hangs, fails or is full then shows as an attempt
 that does not succeed.
+
+It writes and flushes only at its start, after the process has tried to write to the journal, and until a failed attempt
+succeeds. So an idle replica leaves its disk alone, and a fault of that disk shows with the next commit.
 """
 
 import threading
@@ -14,6 +17,8 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 
 CHECK_SECONDS: Final = 1.0
+CHECKS_AFTER_WORK: Final = 2
+"""A follower writes a commit to its index after it has written it to the journal."""
 STALL_SECONDS: Final = 6.0
 """A replica that has not been able to write for this long fails its health checks, and hands over if it leads."""
 
@@ -58,14 +63,16 @@ class Watchdog:
 
     def _run(self) -> None:
         is_cleaning = threading.Lock()
-        written = 0
+        written, write_count, checks_left = 0, -1, 0
         while not self._closing.wait(CHECK_SECONDS):
-            self._since = self._since or clock.monotonic()
+            is_in_doubt, self._since = self._since is not None, self._since or clock.monotonic()
             try:
                 before, written = written, self._engine.last_transaction()
                 if written != before:  # many short transactions in a row can keep this thread from the locks
                     self.record_progress()
-                self._engine.check_disk(CHECK_SECONDS)
+                if is_in_doubt or self._engine.journal.write_count != write_count:
+                    checks_left = CHECKS_AFTER_WORK
+                self._engine.check_disk(CHECK_SECONDS, writes=checks_left > 0)
             except StoreBusyError:
                 pass
             except StoreFullError:
@@ -76,3 +83,5 @@ class Watchdog:
                 self._error = "its writes fail: check the disk and the kernel log"
             else:
                 self._since, self._error = None, ""
+                write_count = self._engine.journal.write_count if checks_left else write_count  # a check writes too
+                checks_left = max(0, checks_left - 1)

@@ -358,9 +358,14 @@ class Engine:
         with self.reading, self.snapshot() as transaction:
             return transaction.id()
 
-    def check_disk(self, timeout: float) -> None:
-        """Do what a commit needs, without appending: prepare a segment, write, and flush. Raises as `commit_all`."""
+    def check_disk(self, timeout: float, *, writes: bool = True) -> None:
+        """Do what a commit needs, without appending: prepare a segment, write, and flush. Raises as `commit_all`.
+
+        Without `writes`, only take the locks, and prepare the next segment if it is missing.
+        """
         self._prepare(0, Deadline(timeout))
+        if not writes:
+            return
         self.locks.write.holding(timeout, self.index.write, self._write_unchanged)
         fd, _, _held = self.journal.segments.open(segment.number_of(self.positions().tail), write=True)
         disk.flush(fd)  # not on the journal's descriptor, where this would consume the error that a commit must get

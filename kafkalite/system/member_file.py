@@ -36,6 +36,7 @@ MAX_TIMEOUT_MS: Final = 2**40
 LOCK_TIMEOUT: Final = 10.0
 """On Windows, a process that tests a member's lock holds it for a moment."""
 _NAME_LENGTH: Final = 15
+_POOL_ID_LENGTH: Final = 6
 
 
 class MemberFile:
@@ -220,9 +221,14 @@ class MemberFiles:
         self.own.clear()
 
 
-def new_name() -> str:
-    """Return a unique member name."""
-    return _name_from(disk.random_bytes(8))
+def new_name(prefix: str = "") -> str:
+    """Return a unique member name. Those of a pool's workers have the same prefix, from `new_pool_id`."""
+    return prefix + _name_from(disk.random_bytes(8))[len(prefix) :]
+
+
+def new_pool_id() -> str:
+    """Return a random prefix for names."""
+    return new_name()[:_POOL_ID_LENGTH]
 
 
 def file_name(member_id: str) -> str:

@@ -6,9 +6,9 @@ process that publishes reads the log's byte. Usually it is 0, and nothing else h
 it and sends the slot to the entries that may wait for it. The order makes sure that no wake-up is lost: listen, arm,
 check on one side; publish, disarm, notify on the other. The one-second limit covers writers that are killed in between.
 
-An entry's name is `PID-RANDOM-FILTER.wake`. The filter is four hexadecimal numbers: the first and last slot of its
-logs, a bit for each of these slots modulo 240, and the slot of its group. An event loop's entry has no filter. The loop
-gets every slot, and wakes the tasks that wait for it.
+An entry's name is `PID-RANDOM-FILTER.wake`. The filter is a list of hexadecimal numbers: the first and last slot of
+its logs, a bit for each of these slots modulo 240, and the slots of its group. An event loop's entry has no filter. The
+loop gets every slot, and wakes the tasks that wait for it.
 """
 
 import contextlib
@@ -35,11 +35,14 @@ _FILTER_BITS: Final = 240
 
 
 class Interest:
-    """The logs that a reader waits for, and the epoch slot of its group. Reuse it: its cost grows with the logs."""
+    """The logs that a reader waits for, and the epoch slot of its group. Reuse it: its cost grows with the logs.
+
+    A member of a group also waits for the catalog, which is log 0.
+    """
 
     def __init__(self, log_ids: Iterable[int], group_slot: int | None = None) -> None:
         self._logs = sorted({log_id & ARMED_MASK for log_id in log_ids})
-        self._group = [] if group_slot is None else [ARMED_MASK - group_slot]
+        self._group = [] if group_slot is None else [ARMED_MASK - group_slot, 0]
         self.slots = frozenset(self._logs + self._group)
         self.runs: list[list[int]] = []
         """The first slot and the length of each run of consecutive slots."""
@@ -54,17 +57,17 @@ class Interest:
         """The filter in the name of an entry."""
         logs = self._logs or [0]
         bits = sum(1 << bit for bit in {slot % _FILTER_BITS for slot in self._logs})
-        return f"{logs[0]:x}.{logs[-1]:x}.{bits:x}.{(self._group or logs)[0]:x}"
+        return ".".join(f"{number:x}" for number in (logs[0], logs[-1], bits, *self._group))
 
 
 @functools.lru_cache(maxsize=1024)
 def _parse_filter(text: str) -> Callable[[int], object]:
     """Return a function that tests a slot. An entry without a valid filter gets all."""
     try:
-        first, last, bits, group = (int(number, 16) for number in text.removesuffix(_SUFFIX).split("."))
+        first, last, bits, *group = (int(number, 16) for number in text.removesuffix(_SUFFIX).split("."))
     except ValueError:
         return lambda _: True
-    return lambda slot: (first <= slot <= last and bits >> slot % _FILTER_BITS & 1) or slot == group
+    return lambda slot: (first <= slot <= last and bits >> slot % _FILTER_BITS & 1) or slot in group
 
 
 NO_LOGS: Final = Interest(())

@@ -6,10 +6,12 @@ With `--durability commit`, both flush before each acknowledgment (Kafka: `flush
 flushing to the system.
 Needs `java` and `mvn`; `KAFKALITE_KAFKA_JARS` names a directory that keeps the jars.
 
+`--long-polls` measures only the broker's CPU time for one record, while 500 fetches wait on other topics.
 `--startup` measures only how long the broker of the pytest fixture takes to start, and needs no Java.
 """
 
 import argparse
+import contextlib
 import os
 import statistics
 import sys
@@ -23,8 +25,11 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
+from kafkalite.protocol.apis.fetch import FETCH
 from tests.benchmarks.experiments import percentile
+from tests.default.server.kit import BY_NAME, fetch_request
 from tests.kit.apache_kafka import Broker, apache_kafka, free_port, running
+from tests.kit.wire_client import WireClient
 
 VALUE = os.urandom(100)
 PATIENCE_S = 60
@@ -33,6 +38,10 @@ MANY = "many"
 PARTITIONS = 1000
 TRANSACTIONS = 300
 STARTS = 50
+LONG_POLLS = 500
+QUIET_TOPICS = [f"quiet-{number}" for number in range(50)]
+AWAITED = 500
+PAUSE_S = 0.01
 
 
 def produce(bootstrap: str, topic: str, count: int, value: bytes = VALUE) -> float:
@@ -74,8 +83,10 @@ def acknowledge(bootstrap: str, topic: str) -> list[float]:
 
 
 def create_many(bootstrap: str, settings: Mapping[str, str]) -> None:
-    """Create the topic `MANY`, with a record in each partition."""
+    """Create the quiet topics, and the topic `MANY` with a record in each partition."""
     admin = AdminClient({"bootstrap.servers": bootstrap})
+    for created in admin.create_topics([NewTopic(name, 1, 1) for name in QUIET_TOPICS]).values():
+        created.result(PATIENCE_S)
     admin.create_topics([NewTopic(MANY, PARTITIONS, 1, config=dict(settings))])[MANY].result(PATIENCE_S)
     spread(bootstrap)
 
@@ -127,10 +138,45 @@ def cpu_seconds(broker: Broker) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[str, float]:
-    """Return one round's measurements, by their names. `settings` are those of the topic."""
+def new_topic(broker: Broker, settings: Mapping[str, str]) -> str:
     topic, admin = f"benchmark-{uuid.uuid4().hex}", AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic(topic, 1, 1, config=dict(settings))])[topic].result(PATIENCE_S)
+    return topic
+
+
+def cpu_per_record(broker: Broker, settings: Mapping[str, str], long_polls: int) -> float:
+    """Microseconds of the broker's CPU to append a record and answer the fetch that waits for it.
+
+    Other fetches wait on the quiet topics. What the broker uses in the pauses between the records counts too.
+    """
+    topic, (host, port) = new_topic(broker, settings), broker.bootstrap.split(":")
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 0, "acks": "all"})
+    producer.produce(topic, VALUE)
+    assert producer.flush(PATIENCE_S) == 0
+    with contextlib.ExitStack() as stack:
+        reader, *idle = (stack.enter_context(WireClient(host, int(port))) for _ in range(1 + long_polls))
+        for number, client in enumerate(idle):
+            client.send(FETCH, fetch_request(QUIET_TOPICS[number % len(QUIET_TOPICS)], 0, max_wait_ms=30_000), BY_NAME)
+        time.sleep(2)
+        used = cpu_seconds(broker)
+        for offset in range(1, 1 + AWAITED):
+            reader.send(FETCH, fetch_request(topic, offset, max_wait_ms=30_000), BY_NAME)
+            time.sleep(PAUSE_S)
+            producer.produce(topic, VALUE)
+            assert producer.flush(PATIENCE_S) == 0
+            assert reader.receive(FETCH, BY_NAME).responses[0].partitions[0].high_watermark == offset + 1
+        return (cpu_seconds(broker) - used) / AWAITED * 1e6
+
+
+def long_poll_round(broker: Broker, settings: Mapping[str, str]) -> dict[str, float]:
+    return {
+        f"one record, {count} idle polls, CPU µs": cpu_per_record(broker, settings, count) for count in (0, LONG_POLLS)
+    }
+
+
+def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[str, float]:
+    """Return one round's measurements, by their names. `settings` are those of the topic."""
+    topic = new_topic(broker, settings)
     used = cpu_seconds(broker)
     produced = produce(broker.bootstrap, topic, count)
     used = cpu_seconds(broker) - used
@@ -147,7 +193,7 @@ def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[st
         f"one in each of {PARTITIONS:,} partitions, ms": spread(broker.bootstrap),
         "transactions/s": transacted,
         "memory after it, MB": broker.memory_mb(),
-    }
+    } | long_poll_round(broker, settings)
 
 
 def main() -> None:
@@ -157,6 +203,7 @@ def main() -> None:
     durability = ("commit", "interval", "none")
     parser.add_argument("--durability", choices=durability, default="commit", help="default: %(default)s")
     parser.add_argument("--startup", action="store_true", help="measure only the startup time of the test broker")
+    parser.add_argument("--long-polls", action="store_true", help="measure only the cost of idle long polls")
     options = parser.parse_args()
     if options.startup:
         print_startup()
@@ -171,7 +218,12 @@ def main() -> None:
             for broker, settings in brokers:
                 create_many(broker.bootstrap, settings)
             rounds = [
-                [round_of(broker, options.records, settings) for broker, settings in brokers]
+                [
+                    long_poll_round(broker, settings)
+                    if options.long_polls
+                    else round_of(broker, options.records, settings)
+                    for broker, settings in brokers
+                ]
                 for _ in range(options.rounds)
             ]
     print(f"{'':36} {'kafkalite':>12} {'Apache Kafka':>12} {'ratio':>7}")

@@ -86,6 +86,7 @@ from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import log
 from kafkalite.system import clock, disk, signals
+from kafkalite.system.member_file import new_pool_id
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -97,6 +98,8 @@ MAX_FAILED_STARTS: Final = 3
 """The pool stops if a worker exits this many times before it joins the group."""
 TICK_SECONDS: Final = 0.1
 """The maximum delay before a signal is noticed."""
+IDLE_TICK_SECONDS: Final = 0.25
+"""The same while all workers wait for records."""
 WATCH_SECONDS: Final = 0.5
 STABLE_SECONDS: Final = 10.0
 """A worker that ran this long is restarted after the shortest delay."""
@@ -368,11 +371,12 @@ class _Pool:
         self._group = group
         self._backend = backend
         self._admin = backend.admin
-        self._job = job
+        self._job = job._replace(settings=job.settings | {"pool_id": new_pool_id()})
         self._watch = watch
         self._watch_seconds = watch_seconds
         self._watch_at = 0.0
         self._renew_at = 0.0
+        self._handled = 0
         self._renewer: ShareMember | None = None
         if isinstance(job.subscription, ShareConfig):
             self._renewer = backend.share_member(job.subscription)
@@ -443,19 +447,28 @@ class _Pool:
                 watched.append(slot.process.sentinel)
                 if slot.connection is not None and not slot.connection.closed:
                     watched.append(slot.connection)
+        has_events = True
         if watched:
             with suppress(InterruptedError):  # Ctrl-C on Windows, which the handler has recorded
-                wait(watched[: signals.MAX_WAITED], TICK_SECONDS)
+                waited = watched[: signals.MAX_WAITED]
+                has_events = bool(wait(waited, self._tick_seconds())) or len(waited) < len(watched)
         else:
             clock.sleep(TICK_SECONDS)
         for slot in self._slots:
-            self._poll(slot)
+            if has_events or (slot.process is not None and not slot.process.is_alive()):  # its child may hold the pipes
+                self._poll(slot)
             self._check_time(slot)
         if now >= self._renew_at:
             self._renew()
         if self._watch is not None and now >= self._watch_at:
             self._watch_at = now + self._watch_seconds
             self._watch(self.status())
+
+    def _tick_seconds(self) -> float:
+        """Return how long to wait for a message or an exit."""
+        before, self._handled = self._handled, sum(slot.words[HANDLED] for slot in self._slots)
+        is_idle = before == self._handled and all(one.process and not one.held() for one in self._slots)
+        return max(TICK_SECONDS, min(IDLE_TICK_SECONDS, self._watch_seconds)) if is_idle else TICK_SECONDS
 
     def _check_time(self, slot: _Slot) -> None:
         """Kill a worker whose handler has exceeded the job timeout, and report one that is slow."""

@@ -154,6 +154,12 @@ class OwnedPartitions:
         """
         return all(self._is_at(log_id, ends) for log_id in self.paused)
 
+    @property
+    def catalog(self) -> int:
+        """The version of the catalog when `ready` last checked for changes."""
+        since = self._pending.changes.since
+        return -1 if since is None else since.catalog
+
     def interest(self, ends: Mapping[int, int] | None, group_slot: int) -> Interest:
         """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`."""
         excluded = self.paused.union(() if ends is None else (one for one in self.positions if self._is_at(one, ends)))

@@ -201,8 +201,10 @@ class LocalMember:
 
         def is_ready() -> bool:
             try:
-                has_event = self._listener.is_stopping() or membership.has_changed()
-                return has_event or self._assignment.ready(ends) is not None
+                if self._listener.is_stopping() or membership.has_changed() or self._assignment.ready(ends) is not None:
+                    return True
+                membership.announced_catalog = max(membership.announced_catalog, self._assignment.catalog)
+                return membership.has_changed()
             except OffsetOutOfRangeError:  # `ready` handles it
                 return True
 
@@ -258,7 +260,7 @@ class LocalMember:
     # Offsets
 
     def uncommitted(self, offsets: Mapping[int, int]) -> dict[int, int]:
-        return {log_id: at for log_id, at in offsets.items() if not self.membership.has_committed(log_id, at)}
+        return self.membership.uncommitted(offsets)
 
     def commit(self, offsets: Mapping[int, int], metadata: Mapping[int, str], *, is_explicit: bool) -> None:
         self.membership.commit(offsets, metadata, is_delivered=not is_explicit, is_explicit=is_explicit)

@@ -310,6 +310,13 @@ def members_of(snapshot: Snapshot, names: Container[str]) -> dict[str, list[str]
     return found
 
 
+def member_names(snapshot: Snapshot, group_id: str) -> set[str]:
+    """Return the names of the files of a group's members."""
+    rows = snapshot.states(OFFSETS_LOG, group_prefix(ConsumerGroupMemberMetadata, group_id))
+    records = (decode(OFFSETS_LOG, *row) for row in rows)
+    return {file_name(one.member_id) for one in records if isinstance(one, ConsumerGroupMemberMetadata)}
+
+
 def groups_with_clients(snapshot: Snapshot) -> list[str]:
     """Return the names of the consumer groups that have Kafka clients as members."""
     prefix = ConsumerGroupMemberMetadata.KIND.to_bytes(2)

@@ -6,22 +6,27 @@ Each store has its own thread, so that members stay alive while the background t
 - commits the offsets that each member has confirmed,
 - interrupts the delivery to a member whose group has changed,
 - computes a group's target assignment if its member did not stop to do so,
-- checks the next member in the ring of files. If that member is dead, it commits the confirmed offsets of all dead
-  members and removes them.
+- checks the next member in the ring of each group's files. If that member is dead, it commits the confirmed offsets of
+  all dead members and removes them.
 
 A member holds its lock for its lifetime, so its death is noticed within one round. A thread that ran late removes no
 member.
+
+These rounds pause while all members wait for records, unless one of their groups has a member whose death only a round
+would notice. A pool's supervisor notices that of its workers. A slow round, twice a second, always continues. It also
+checks the ring of all files, for the members of groups that have no other member left.
 """
 
 import contextlib
 import threading
 import weakref
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 from kafkalite.common.operation import Append
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
-from kafkalite.local.groups.group_log import load, members_of
+from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
 from kafkalite.local.groups.step import StepResult, step
@@ -36,6 +41,8 @@ from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
 from kafkalite.system.shared_page import epoch_slot
 
 PROBE_SECONDS: Final = 0.05
+SLOW_SECONDS: Final = 0.5
+SLOW_ROUNDS_PER_PROBE: Final = 4
 QUIET_MS: Final = 150
 """After three rounds without a heartbeat, a member may be stopped, so others monitor the members that it monitors."""
 LATE_MS: Final = 1000
@@ -52,7 +59,9 @@ class HeartbeatService:
         self.engine = engine
         self._lock = threading.Lock()
         self._members: list[Membership] = []
-        self._is_scheduled = False
+        self._is_scheduled = self._is_slow_scheduled = False
+        self._peers: dict[str, tuple[int, set[str]]] = {}
+        """By group: an epoch of the shared page, and the names of the members' files at that epoch."""
         self._last_round_ms = 0
         self._guard = FailureGuard("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
@@ -67,7 +76,7 @@ class HeartbeatService:
             member.interrupt()
         self._lock = threading.Lock()
         self._members = []
-        self._is_scheduled = False
+        self._is_scheduled = self._is_slow_scheduled = False
         self._thread = BackgroundThread("kafkalite-heartbeat")
 
     def add(self, member: Membership) -> None:
@@ -75,25 +84,50 @@ class HeartbeatService:
         with self._lock:
             self._members.append(member)
             self._last_round_ms = clock.boot_ms()
-            if not self._is_scheduled:
-                self._is_scheduled = True
+            if not self._is_slow_scheduled:
+                self._is_slow_scheduled = True
+                self._thread.after(SLOW_SECONDS, self._slow_round)
+        member.on_activity = self._resume
+        self._resume()
+
+    def _resume(self) -> None:
+        """Schedule the next round, unless that is done. This takes no lock."""
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            try:
                 self._thread.after(PROBE_SECONDS, self.round)
+            except BaseException:  # Ctrl-C: perhaps there is no task
+                self._is_scheduled = False
+                raise
 
     def remove(self, member: Membership) -> None:
         """Stop maintaining a member."""
         with self._lock:
             if member in self._members:
                 self._members.remove(member)
+        member.on_activity = bool
 
     # The thread's round
 
     def round(self) -> None:
-        """Maintain all members once, and schedule the next round."""
+        """Maintain all members once, and schedule the next round unless they are idle."""
+        self._is_scheduled = False  # first: what a member does from now on schedules another round
+        self._maintain_all()
+
+    def _slow_round(self, number: int = 0) -> None:
         with self._lock:
-            members = list(self._members)
-            if not members or not self.engine.is_open:
-                self._is_scheduled = False
+            if not self._members or not self.engine.is_open:
+                self._is_slow_scheduled = False
                 return
+        try:
+            self._maintain_all(probes_store=not number % SLOW_ROUNDS_PER_PROBE)
+        finally:
+            self._thread.after(SLOW_SECONDS, partial(self._slow_round, number + 1))
+
+    def _maintain_all(self, *, probes_store: bool = False) -> None:
+        members, is_idle = list(self._members), False
+        if not members or not self.engine.is_open:
+            return
         try:
             now = clock.boot_ms()
             is_late, self._last_round_ms = now - self._last_round_ms > LATE_MS, now
@@ -109,16 +143,19 @@ class HeartbeatService:
                     raise
                 except Exception as error:  # noqa: BLE001  (a user's assignor may fail: the others still need maintenance)
                     failure = error
-            if not is_late:
-                self._probe(now)
+            needs_probes = self._probe_groups(members, now, is_late=is_late)
+            if probes_store and not is_late:
+                self._probe(now, quiet_ms=LATE_MS)
             if failure is not None:
                 raise failure
+            is_idle = not needs_probes and all(map(_is_idle, members))
         except Exception:  # the next round tries again
             if self.engine.is_open:
                 with self._guard:
                     raise
         finally:
-            self._thread.after(PROBE_SECONDS, self.round)
+            if not is_idle:
+                self._resume()
 
     def _maintain(self, member: Membership, now: int, catalog: int, *, is_late: bool) -> None:
         if catalog not in (member.catalog, member.announced_catalog):
@@ -158,18 +195,35 @@ class HeartbeatService:
         elif now - member.polled_ms > limit:
             member.remove(f"it did not poll for more than max_poll_interval_ms={limit}")
 
-    def _probe(self, now: int) -> None:
-        """Check the members that follow each of this process's in the ring of names, up to the first healthy one."""
-        own, names = self.engine.member_files.own, sorted(self.engine.member_files.names())
+    def _probe_groups(self, members: Sequence[Membership], now: int, *, is_late: bool) -> bool:
+        """Check the ring of each group that has members elsewhere. Return whether the next round must do so too."""
+        own, known, self._peers = self.engine.member_files.own, self._peers, {}
+        needs_probes = False
+        for group_id, member in {one.group_id: one for one in members}.items():
+            epoch = member.page.epochs[member.slot]
+            seen, names = known.get(group_id, (-1, set()))
+            if seen != epoch:  # it is raised before its transaction is committed
+                seen, names = self.engine.read(_peers_at, group_id, epoch)
+            self._peers[group_id] = seen, names
+            others = [name for name in names if name not in own]
+            is_supervised = all(member.pool_id and name.startswith(member.pool_id) for name in others)
+            if not is_supervised and not is_late:
+                self._probe(now, names)
+            needs_probes |= not is_supervised or seen != epoch
+        return needs_probes
+
+    def _probe(self, now: int, ring: Iterable[str] | None = None, quiet_ms: int = QUIET_MS) -> None:
+        """Check the members that follow each of this process's in a ring of names, up to the first healthy one."""
+        own, names = self.engine.member_files.own, sorted(self.engine.member_files.names() if ring is None else ring)
         start = next((at for at, name in enumerate(names) if name in own), 0)
         is_healthy = True
         for name in [*names[start:], *names[:start]]:
             if name in own:
                 is_healthy = False
             elif not is_healthy:
-                is_healthy = self._is_healthy(name, now)
+                is_healthy = self._is_healthy(name, now, quiet_ms)
 
-    def _is_healthy(self, name: str, now: int) -> bool:
+    def _is_healthy(self, name: str, now: int, quiet_ms: int) -> bool:
         """Return whether a member monitors its successors. Remove it if it is dead, or was stopped for too long."""
         files = self.engine.member_files
         file = files.find(name)
@@ -182,7 +236,7 @@ class HeartbeatService:
         if silent >= LATE_MS and silent > file.words[TIMEOUT]:
             reason = f"its process sent no heartbeat for {silent} ms"
             self._remove({name}, lambda member_id: Fence(member_id, reason))
-        return silent < QUIET_MS
+        return silent < quiet_ms
 
     def remove_dead_members(self, timeout: float = DEFAULT_TIMEOUT) -> None:
         """Remove all members whose processes have exited, and commit the offsets that they had confirmed.
@@ -225,6 +279,16 @@ class HeartbeatService:
                 with contextlib.suppress(KafkaliteError):  # the next round retries the refresh
                     self._refresh(member)
         return {file_name(member_id) for members in found.values() for member_id in members}
+
+
+def _peers_at(snapshot: Snapshot, group_id: str, epoch: int) -> tuple[int, set[str]]:
+    return epoch if snapshot.version() >= epoch else -1, member_names(snapshot, group_id)
+
+
+def _is_idle(member: Membership) -> bool:
+    """Return whether a member waits for records, and the heartbeat thread has nothing left to do for it."""
+    has_work = not member.commits_at_ms or member.needs_refresh or member.deadline_ms is not None
+    return member.is_waiting and not has_work and member.settings["session_timeout_ms"] > 2 * LATE_MS
 
 
 _creation_lock = threading.Lock()

@@ -14,6 +14,7 @@ member. It does not wait for a flush: a lost commit only means that records are 
 import contextlib
 import weakref
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from itertools import filterfalse
 from typing import Any, Final
 
 from kafkalite.common.operation import Append
@@ -72,7 +73,11 @@ class Membership:
     ) -> None:
         self.group_id = group_id
         self.settings = settings
-        self.member_id = member_id or f"{member_id_prefix(settings['client_id'])}-{new_name()}"
+        self.pool_id: str = settings.get("pool_id", "")
+        """For a worker, the prefix of the file names of all members that its supervisor monitors."""
+        self.member_id = member_id or f"{member_id_prefix(settings['client_id'])}-{new_name(self.pool_id)}"
+        self.on_activity: Callable[[], object] = bool
+        """Called when there may be work for the heartbeat thread."""
         self._host = host
         self.rack_id: str | None = None
         self.epoch = 0
@@ -206,6 +211,7 @@ class Membership:
         epoch = self.page.epochs[self._slot]
         if self._is_unchanged(epoch):
             self._read_page_epoch, self.needs_refresh = epoch, True
+            self.on_activity()
             return frozenset(self.owned), NONE
         for _ in range(MAX_ROUNDS):
             self._read_page_epoch = self.page.epochs[self._slot]
@@ -265,6 +271,7 @@ class Membership:
         self.deadline_ms = deadline_ms
         if self.deadline_version != seen:
             self.needs_refresh = True
+        self.on_activity()
 
     def _ensure_target(self, group: GroupStateMachine) -> None:
         if group.members and group.target_epoch < group.epoch:
@@ -317,11 +324,13 @@ class Membership:
     def start_waiting(self) -> None:
         """Mark the member as waiting for records, and have its confirmed positions committed now."""
         self.is_waiting, self.commits_at_ms = True, 0
+        self.on_activity()
 
     def stop_waiting(self) -> None:
         """Mark the member as processing. It now has `max_poll_interval_ms` to poll again."""
         self.is_waiting = False
         self.polled_ms = clock.boot_ms()
+        self.on_activity()
 
     def tick(self, *, is_late: bool) -> None:
         """Have the group check its deadlines."""
@@ -515,11 +524,7 @@ class Membership:
             nonlocal is_current
             is_current = bool(self._applied_page_epoch == self.page.epochs[self._slot])
             positions = self.file.confirmed() if is_current else {}  # in this order: their update comes first
-            return {
-                log_id: position
-                for log_id, position in positions.items()
-                if log_id in logs and position > self._committed.get(log_id, -1)
-            }
+            return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}
 
         if select(self.owned):  # not those that were deleted
             self._commit(lambda snapshot: select(self.recorded_partitions(snapshot) or NONE))
@@ -641,9 +646,11 @@ class Membership:
         initial_topics = self._initial_topics.get(topic.topic_id)
         return initial_topics is not None and number >= initial_topics.partition_count
 
-    def has_committed(self, log_id: int, offset: int) -> bool:
-        """Return whether this offset, or a later one, is known to be committed. A user may commit ahead."""
-        return self._committed.get(log_id, -1) >= offset
+    def uncommitted(self, offsets: Offsets) -> dict[int, int]:
+        """Return these offsets, unless they or later ones are known to be committed. A user may commit ahead."""
+        committed = self._committed.copy()  # the heartbeat thread changes it
+        different = filterfalse(committed.items().__contains__, offsets.items())  # no Python code for the others
+        return {log_id: offset for log_id, offset in different if offset > committed.get(log_id, -1)}
 
     def record_seek(self, log_id: int, offset: int) -> None:
         """Record a seek. The member's next commit may be lower than its last one."""

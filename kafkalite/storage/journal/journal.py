@@ -69,11 +69,14 @@ class Journal:
         _all_maps[id(self)] = self._maps = _Maps()
         self._files: dict[int, OpenSegment] = {}
         """Segments that are open for writing: the newest of those in use."""
+        self.write_count = 0
+        """How many writes this process has attempted."""
 
     # Writing
 
     def write(self, position: int, buffers: Sequence[bytes | memoryview], size: int) -> None:
         """Write buffers of `size` bytes in total from `position` on, within one segment; raises the disk's OSError."""
+        self.write_count += 1
         fd, start, _held = self._files.get(position >> NUMBER_SHIFT) or self._file(position >> NUMBER_SHIFT)
         disk.write(fd, buffers, start + (position & BYTE_MASK), size)
 

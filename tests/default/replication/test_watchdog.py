@@ -8,9 +8,12 @@ from pathlib import Path
 
 import pytest
 
+import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import StoreFailedError
 from kafkalite.replication import watchdog as watchdog_module
 from kafkalite.replication.watchdog import STALL_SECONDS, Watchdog
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.system import disk
 from tests.conftest import OpenStore
@@ -18,13 +21,56 @@ from tests.kit.manual_clock import ManualClock, until
 
 
 @pytest.fixture
-def watchdog(tmp_path: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watchdog]:
+def store(tmp_path: Path, open_store: OpenStore) -> kafkalite.Store:
+    return open_store(tmp_path / "store", durability="none")
+
+
+@pytest.fixture
+def watchdog(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watchdog]:
     monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
-    with contextlib.closing(Watchdog(engine_of(open_store(tmp_path / "store")))) as running:
+    with contextlib.closing(Watchdog(engine_of(store))) as running:
         yield running
 
 
-def test_a_flush_that_hangs(watchdog: Watchdog, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> None:
+def until_idle(engine: Engine) -> list[str]:
+    """Wait until the watchdog has settled. Return the steps that changed the disk in its next three rounds."""
+    rounds: list[bool] = []
+    steps: list[str] = []
+    check_disk = engine.check_disk
+
+    def check(timeout: float, *, writes: bool) -> None:
+        check_disk(timeout, writes=writes)
+        rounds.append(writes)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(engine, "check_disk", check)
+        until(lambda: False in rounds)
+        patch.setattr(disk, "on_step", steps.append)
+        rounds.clear()
+        until(lambda: len(rounds) > 3)
+    return steps
+
+
+def test_an_idle_replica_writes_nothing_until_a_commit_fails(
+    store: kafkalite.Store, watchdog: Watchdog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(step: str) -> None:
+        if step == "write":
+            raise OSError(errno.EIO, "injected")
+
+    topic = store.topic("t")
+    assert until_idle(engine_of(store)) == []
+    monkeypatch.setattr(disk, "on_step", fail)
+    with pytest.raises(StoreFailedError):
+        topic.append(b"x")
+    until(lambda: not watchdog.could_lead)
+    monkeypatch.setattr(disk, "on_step", None)
+    until(lambda: watchdog.could_lead)
+
+
+def test_a_flush_that_hangs(
+    store: kafkalite.Store, watchdog: Watchdog, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hangs, continues = threading.Event(), threading.Event()
 
     def hang(step: str) -> None:
@@ -32,7 +78,9 @@ def test_a_flush_that_hangs(watchdog: Watchdog, manual_clock: ManualClock, monke
             hangs.set()
             continues.wait(60)
 
+    topic = store.topic("t")
     monkeypatch.setattr(disk, "on_step", hang)
+    topic.append(b"x")
     assert hangs.wait(60)
     manual_clock.jump(STALL_SECONDS * 0.6)
     assert (watchdog.problem, watchdog.could_lead) == ("", False)
