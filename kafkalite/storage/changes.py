@@ -64,8 +64,8 @@ class Changes:
 class PendingLogs:
     """A reader's logs, and in `turns` those that may have something to read.
 
-    The reader removes a log from `turns` when a lookup finds nothing, and `update` puts it back when it changes. Each
-    change is a single call of `turns`, so Ctrl-C never leaves a log without its turn.
+    The reader removes a log from `turns` when a lookup finds nothing, and `update` puts it back when it changes. Ctrl-C
+    never leaves a log without its turn.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -79,8 +79,8 @@ class PendingLogs:
             self.logs[log_id] = self.turns[log_id] = None
 
     def remove(self, log_id: int) -> None:
-        self.turns.pop(log_id, None)
-        self.logs.pop(log_id, None)
+        self.add((log_id,))
+        del self.turns[log_id], self.logs[log_id]  # no call in between, where Ctrl-C could interrupt
 
     def update(self, snapshot: Snapshot) -> None:
         """Give a turn to the logs that have changed. They come first, because they have been passed over."""
