@@ -30,7 +30,7 @@ from kafkalite.backup.bucket import BATCH, MAX_OBJECT_BYTES, Bucket, is_number, 
 from kafkalite.errors import BackupError, CorruptRecordError, StoreVersionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.copy.shipping import Piece
-from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.journal.segment import JournalEnd
 
 MAGIC: Final = b"klbackup"
 FORMAT_VERSION: Final = 1

@@ -38,8 +38,8 @@ from kafkalite.storage.copy import shipping
 from kafkalite.storage.copy.shipping import JournalSpan
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import upload_state
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.upload_state import UploadState
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock

@@ -45,22 +45,14 @@ class OpenJournal:
         self.superblock = found
         self.journal = journal
         extents = journal.segments.extents()
-        found_headers = [extent.header for extent in extents if extent.header]
-        self._successors = dict(pairwise(found_headers))
-        self.headers: list[Header] = list(self._with_frames(found_headers))
+        self.headers: list[Header] = []
+        for header in [extent.header for extent in extents if extent.header]:
+            while self.headers and header.skips(self.headers[-1].number):  # the cleaner is about to free it
+                self.headers.pop()
+            self.headers.append(header)
+        self._successors = dict(pairwise(self.headers))
         self._headless: list[Extent] = [extent for extent in extents if not extent.header]
         self.size = sum(header.size for header in self.headers)
-
-    def _with_frames(self, headers: Sequence[Header]) -> Iterator[Header]:
-        """Yield the segments whose frames were not removed."""
-        marks = [
-            self.journal.mark(header, successor.predecessor, successor.predecessor_chain)
-            for header, successor in pairwise(headers)
-        ]
-        first = max((number for number, mark in enumerate(marks) if mark == segment.FIRST), default=0)
-        for header, mark in list(zip(headers, [*marks, segment.IN_USE], strict=False))[first:]:
-            if not mark:
-                yield header
 
     def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | JournalDamage]:
         """Yield the frames and damage of these segments, or of all, in order. Raises `CorruptRecordError` or
@@ -96,8 +88,8 @@ class OpenJournal:
     def _end_of(self, header: Header, successor: Header | None) -> int | None:
         """Return where a segment's frames end, if its successor or the superblock says so."""
         if successor is not None:
-            is_next = segment.number_of(successor.predecessor) == header.number
-            return successor.predecessor if is_next else None
+            is_next = segment.number_of(successor.previous.position) == header.number
+            return successor.previous.position if is_next else None
         sealed = (
             self.superblock.state is SuperblockState.SEALED and segment.number_of(self.superblock.tail) == header.number
         )
@@ -108,7 +100,7 @@ class OpenJournal:
             if successor is not None:
                 yield JournalDamage(at, at, f"segment {successor.number} does not follow the end of this one")
             return
-        expected = successor.predecessor_chain if successor is not None else self.superblock.tail_chain
+        expected = successor.previous.chain if successor is not None else self.superblock.tail_chain
         witness = f"segment {successor.number}" if successor is not None else "the superblock"
         if at != stop:
             yield JournalDamage(at, max(at, stop), f"no frame passes its check up to the end that {witness} names")

@@ -42,7 +42,7 @@ def send(engine: Engine, connected: socket.socket) -> None:
             state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
         )
         _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
-        for header, end, _ in parts_of(engine.journal, now):
+        for header, end in parts_of(engine.journal, now):
             _add(archive, segment.file_name(header.number), end, _Frames(engine.journal, header.number))
 
 

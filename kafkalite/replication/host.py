@@ -59,8 +59,8 @@ from kafkalite.server.server import Server
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.replacement import locate
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import new_replica_id
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk, health
 from kafkalite.system.clock import Deadline, sleep
 

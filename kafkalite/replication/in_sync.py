@@ -15,7 +15,7 @@ from collections.abc import Collection, Hashable, Sequence
 from typing import NamedTuple
 
 from kafkalite.replication.record import MIN_IN_SYNC
-from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.journal.segment import JournalEnd
 
 
 class FollowerProgress(NamedTuple):

@@ -12,7 +12,6 @@ import math
 import ssl
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from itertools import pairwise
 from typing import Any, Final
 
 from kafkalite.errors import (
@@ -53,7 +52,8 @@ from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import segment
-from kafkalite.storage.recovery import JournalEnd, whole_path
+from kafkalite.storage.journal.segment import JournalEnd
+from kafkalite.storage.recovery import whole_path
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import CleanerLock
@@ -498,28 +498,24 @@ class _Peer:
         """
         if segment.number_of(boundary.position) >= segment.number_of(published.position):
             return True
-        journal = self._leader.engine.journal
-        return not any(
-            journal.mark(header, following.predecessor, following.predecessor_chain)
-            for header, following in pairwise(whole_path(journal, published.position).headers)
-            if following.predecessor > max(boundary.position, header.start)
-        )
+        headers = whole_path(self._leader.engine.journal, published.position).headers
+        return not any(header.link and header.predecessor > boundary.position for header in headers)
 
     def _lacks(self, boundary: JournalEnd, era: int, end: JournalEnd) -> bool:
         """Return whether this journal never had a boundary that it does not have now. `era` is that of the boundary's
         segment.
 
-        If the cleaner has freed the segment, the remaining headers decide: an era has only one leader, and so only one
+        If the cleaner has freed the segment, the headers around it decide: an era has only one leader, and so only one
         history. Raises `CorruptRecordError` if the boundary is missing because this journal is damaged.
         """
         engine, number = self._leader.engine, segment.number_of(boundary.position)
         headers = whole_path(engine.journal, end.position).headers
+        for before, following in zip([None, *headers], headers, strict=False):
+            if following.skips(number):
+                is_of_era = (before.era if before else 0) <= era <= following.era
+                return not is_of_era or boundary.position > following.predecessor
         if number < headers[0].number:
             return era > headers[0].era
-        for header, following in pairwise(headers):
-            last = JournalEnd(following.predecessor, following.predecessor_chain)
-            if header.number == number and engine.journal.mark(header, *last):
-                return era != header.era or boundary.position > last.position
         sum(verify(engine, number))
         return True
 

@@ -410,6 +410,8 @@ class Committer:
             self._journal.write(group.tail, [end], len(end))
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
+        except FileNotFoundError:  # the prepared segment was deleted or damaged: ask for a larger one instead
+            raise NeedsSegment(group.spare_size) from None
         except OSError as error:
             raise _append_failed(error) from error
         group.start = group.position = header.start

@@ -446,7 +446,6 @@ class Engine:
         if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
         self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
-        self.journal.forget(number)
         write.holding(deadline.timeout(), self.announce_spare, number, size)
         self.hooks.on_new_segment()
 

@@ -47,9 +47,9 @@ from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
-from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.recovery import JournalEnd, Recovered
+from kafkalite.storage.recovery import Recovered
 from kafkalite.system import clock, disk, member_file, permissions
 from kafkalite.system.locks import RECOVER, Locks, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
@@ -184,7 +184,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
         page.begin_flushed(Flushed(now.durable, now.flushes, now.flush_us))
         page.lock_file[0] = _inode(place.index_lock)
         environment.attach(page)
-        journal = _open_journal(place, fd, opened)
+        journal = _open_journal(place, fd, opened, page)
     except BaseException:
         locks.open.release()
         raise
@@ -232,7 +232,7 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
         if page.lock_file[0] != _inode(place.index_lock):  # they would not see each other's LMDB transactions
             environment.close()
             raise _replaced(place.index_lock)
-        journal = _open_journal(place, fd, found)
+        journal = _open_journal(place, fd, found, page)
     except BaseException:
         locks.open.release()
         raise
@@ -248,13 +248,14 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
     )
 
 
-def _open_journal(place: Place, fd: int, found: Superblock) -> Journal:
+def _open_journal(place: Place, fd: int, found: Superblock, page: SharedPage) -> Journal:
     """Return the journal. From here on no file is reached by its path, so the store may be moved.
 
     The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
     releases_maps = place.is_directory and disk.file_system_type(place.path) in disk.FILE_SYSTEMS_WITHOUT_HOLES
     journal = Journal(place.segments(found.store_id), found.store_id, releases_maps=releases_maps)
+    journal.share(page.segment_changes)
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
     return journal
@@ -342,8 +343,7 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     store_id = disk.random_bytes(16)
     segments = place.segments(store_id)
     if place.is_directory:
-        for extent in segments.extents():
-            segments.remove(extent.number)
+        segments.remove([extent.number for extent in segments.extents()])
         disk.flush_directory(place.directory)  # a segment without a superblock would belong to no store
     else:
         disk.truncate(fd, 0)
@@ -391,7 +391,9 @@ def _check_is_ours(place: Place, fd: int) -> None:
     """Refuse a file that begins with zeros but is not an unfinished store, such as a disk image."""
     size = disk.file_size(fd)
     rest = disk.read(fd, segment.FIRST_SIZE, superblock.SIZE)
-    if size > superblock.SIZE + segment.FIRST_SIZE or (rest.strip(b"\0") and not rest.startswith(segment.MAGIC)):
+    if size > superblock.SIZE + segment.FIRST_SIZE or (
+        rest.strip(b"\0") and not rest.startswith((segment.MAGIC, segment.VACANT))
+    ):
         raise NotAStoreError(
             f"{place.file} begins with zeros, but is not a partially created store: choose a new or empty path"
         )
@@ -565,8 +567,10 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
         raise unwritable.LocksNeededError(unwritable.why_locks_are_needed(fd, found))
     environment = Index(place.index, read_only=True)
     environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, found))
-    journal = _open_journal(place, fd, found)
-    return Opened(fd, Locks(fd), environment, journal, SharedPage(None), None, found, is_read_only=True)
+    page = SharedPage(None)
+    return Opened(
+        fd, Locks(fd), environment, _open_journal(place, fd, found, page), page, None, found, is_read_only=True
+    )
 
 
 def close_unused(opened: Opened) -> None:

@@ -8,8 +8,8 @@ The rules:
 - Segments form a path: each header names where its predecessor ends, by position and chain. The newest segment is the
   one with the highest number whose path is complete. If a header names an end that its predecessor does not have, its
   roll was never committed.
-- If the cleaner removed a segment's frames, a mark in its header confirms where they ended. Recovery continues after
-  it. Such a mark may also say that the journal begins after the segment (`segment.FIRST`).
+- If the cleaner removed a header's predecessor, the header's link names the end of an earlier segment instead, or says
+  that the journal begins here.
 - Within a segment, frames are followed by their chains to that end. Frames beyond it, which an earlier recovery cut
   off, do not count.
 - Frames at the journal's end without a COMMIT frame are dropped.
@@ -51,7 +51,7 @@ from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.segment import Extent, Header
+from kafkalite.storage.journal.segment import Extent, Header, JournalEnd
 
 ROWS_PER_TRANSACTION: Final = 20_000
 BYTES_PER_TRANSACTION: Final = 16 << 20
@@ -59,13 +59,6 @@ _OFFSETS: Final = b"\xff"
 """A table that exists only while an index is derived: for each state row, the offset of its record."""
 CATALOG_TABLES: Final = (index.TOPICS, index.CATALOG, index.LOGS)
 """The tables that records of log 0 set."""
-
-
-class JournalEnd(NamedTuple):
-    """Where a journal, or a segment of it, ends: a position, and the chain of the frame before."""
-
-    position: int
-    chain: int
 
 
 class SegmentPath(NamedTuple):
@@ -88,8 +81,6 @@ class JournalScan:
         self._unreachable = path.unreachable
         self._must_end = end
         self.entered: list[tuple[Header, int]] = []
-        self.removed: list[Header] = []
-        """Segments of the path whose frames were removed."""
         self.end = JournalEnd(self._path[0].start, self._path[0].checksum)
         self.durable = end.position if end else 0
         self.pending_start = start
@@ -99,11 +90,9 @@ class JournalScan:
         """Yield the frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
         for number, header in enumerate(self._path):
             following = self._path[number + 1] if number + 1 < len(self._path) else None
-            bound = JournalEnd(following.predecessor, following.predecessor_chain) if following else self._must_end
-            if following and bound and self._journal.mark(header, *bound):
-                self.end = bound
-                self.removed.append(header)
-                continue
+            bound = following.previous if following else self._must_end
+            if header.link:  # the cleaner removes only what is durable and published
+                self.durable = max(self.durable, header.start)
             if self.pending_start and bound and header.number < segment.number_of(self.pending_start.position):
                 self.end = bound
                 self.entered.append((header, bound.position))
@@ -118,9 +107,9 @@ class JournalScan:
                         f"the journal was closed at {self._must_end.position:#x}, and can be followed only "
                         f"to {self.end.position:#x}"
                     )
-                if following is not None and following.era > header.era:  # all before a new era was durable
+                if following is not None and (following.era > header.era or following.link):
                     raise CorruptRecordError(
-                        f"the journal was recovered up to {bound.position:#x}, and can be followed only to "
+                        f"the journal was durable up to {bound.position:#x}, and can be followed only to "
                         f"{self.end.position:#x}"
                     )
                 return
@@ -168,8 +157,6 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
     `CorruptRecordError` when the first segment of the current era is missing from the path.
     """
     extents = journal.segments.extents()
-    if journal.segments.is_single_file:
-        _check_has_no_gap(extents)
     last = segment.number_of(sealed_at.position) if sealed_at else None
     headers = {
         extent.number: extent.header for extent in extents if extent.header and (last is None or extent.number <= last)
@@ -178,10 +165,9 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
         path = _path_from(journal, headers, newest)
         if path is None:
             continue
-        first = path[0]
-        is_era_removed = first.predecessor and era_segment < first.number
-        if not is_era_removed and era_segment not in {header.number for header in path}:
-            break
+        is_linked = any(header.link for number, header in headers.items() if number > newest)
+        if is_linked or not any(header.number == era_segment or header.skips(era_segment) for header in path):
+            break  # a segment with a link was durable, so it must be on the path
         return SegmentPath(path, [one for one in extents if one.header is None or one.number > newest])
     raise CorruptRecordError(
         f"segment {era_segment}, with which the journal's era began, is missing or damaged, or one between it and the "
@@ -189,28 +175,13 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
     )
 
 
-def _check_has_no_gap(extents: Sequence[Extent]) -> None:
-    """Check that, in a single file, only trailing segments lack a header: a prepared one, or the remains of one."""
-    last = max((extent.start for extent in extents if extent.header), default=0)
-    for gap in extents:
-        if gap.header is None and gap.start < last:
-            raise CorruptRecordError(
-                f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment "
-                "follows them: the header was damaged or misplaced. Nothing was changed: restore a backup"
-            )
-
-
 def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> list[Header] | None:
     path = [headers[newest]]
-    while path[-1].predecessor:
-        end = JournalEnd(path[-1].predecessor, path[-1].predecessor_chain)
+    while (end := path[-1].previous).position:
         before = headers.get(segment.number_of(end.position))
-        mark = segment.IN_USE if before is None else journal.mark(before, *end)
-        if before is None or not (mark or _ends_at(journal, before, end)):
+        if before is None or before.number >= path[-1].number or not _ends_at(journal, before, end):
             return None
         path.append(before)
-        if mark == segment.FIRST:
-            break
     return path[::-1]
 
 
@@ -233,15 +204,17 @@ def _last_frames(journal: Journal, end: JournalEnd) -> Iterator[Frame]:
     yield from journal.search(segment.position_of(segment.number_of(at), segment.HEADER_SIZE))
 
 
+def headers_backward(journal: Journal, number: int) -> Iterator[Header]:
+    """Yield the header of a segment of the path, and then those before it."""
+    while number:
+        header = journal.header(number)
+        yield header
+        number = segment.number_of(header.previous.position)
+
+
 def whole_path(journal: Journal, tail: int) -> SegmentPath:
     """Return the path of a journal whose tail is known."""
-    headers = [journal.header(segment.number_of(tail))]
-    while headers[-1].predecessor:
-        end = JournalEnd(headers[-1].predecessor, headers[-1].predecessor_chain)
-        headers.append(journal.header(segment.number_of(end.position)))
-        if journal.mark(headers[-1], *end) == segment.FIRST:
-            break
-    return SegmentPath(headers[::-1], ())
+    return SegmentPath([*headers_backward(journal, segment.number_of(tail))][::-1], ())
 
 
 class Derivation:
@@ -585,13 +558,5 @@ def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
     header = journal.next_header(size, era, *scan.end, number=number)
     journal.begin_segment(header)
     journal.flush(header.start, header.start)
-    for removed in scan.removed:  # the cleaner may have been stopped before it did this
-        journal.forget(removed.number)
-        with contextlib.suppress(BlockingIOError):  # the next rebuild tries again
-            journal.segments.empty(removed.number)
-    entered = {known.number for known, _ in scan.entered} | {known.number for known in scan.removed}
-    for extent in extents:
-        if extent.number not in entered:
-            journal.forget(extent.number)
-            journal.segments.remove(extent.number)
+    journal.remove({extent.number for extent in extents} - {known.number for known, _ in scan.entered})
     return header

@@ -281,6 +281,11 @@ def fill_with_zeros(fd: int, start: int, end: int) -> None:
         start += _pwritev(fd, (ZEROS[: end - start],), start)
 
 
+def is_zeros(fd: int, start: int, end: int) -> bool:
+    """Return whether [start, end) has only zeros, as far as the file goes."""
+    return not any(read(fd, min(len(ZEROS), end - at), at).strip(b"\0") for at in range(start, end, len(ZEROS)))
+
+
 def reserve(fd: int, start: int, end: int) -> None:
     """Allocate disk space for [start, end) without writing it. It reads as zeros."""
     step("reserve")

@@ -14,6 +14,9 @@ Little-endian, written without locks, each field by one store of at most eight b
                 yet (8), and its check value (8); then both once more. The two are written in turn, so a kill leaves one
                 of them intact
      192     8  schedule changes: incremented, under WRITE, when a record is scheduled before all others of its topic
+     200     8  segment changes: incremented, under SPARE, when a segment is removed or its range is reused
+     208    16  claims: bytes that the next segment, and the next checkpoint, are about to take (8 each)
+     224     8  1 while the store is full: only operations that may free space are appended
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
@@ -50,6 +53,7 @@ _COUNT, _TOOK, _DUE, _ENDS = range(4)
 LONG_AGO: Final = 1
 """The due time of an abandoned flush."""
 _SCHEDULE: Final = 192
+_SPACE: Final = 200
 
 
 class Flushed(NamedTuple):
@@ -84,6 +88,9 @@ class SharedPage:
         self.flush_count = self._flush[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
         self.schedule_changes = self._words(_SCHEDULE, 1)
+        self.segment_changes = self._words(_SPACE, 1)
+        self.claims = self._words(_SPACE + 8, 2)
+        self.is_full = self._words(_SPACE + 24, 1)
         self.epochs = self._words(_EPOCHS, GROUPS)
 
     def _words(self, start: int, count: int) -> memoryview:
@@ -168,7 +175,7 @@ class SharedPage:
     def close(self) -> None:
         """Close the map."""
         words = self.lock_file, self.flush_count, self._flush, self.schedule_changes, self.epochs
-        for view in (self._holders, self.armed, *words):
+        for view in (self._holders, self.armed, self.segment_changes, self.claims, self.is_full, *words):
             view.release()
         if isinstance(self._map, disk.Map):
             self._map.close()

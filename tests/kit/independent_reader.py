@@ -24,7 +24,7 @@ class Damaged(Exception): ...  # noqa: N818
 
 
 # A boundary is a position and the chain there; frames begin at `first`, which is (0, 0) where there is no valid header.
-Segment = namedtuple("Segment", "data number first predecessor")  # noqa: PYI024  (half the lines)
+Segment = namedtuple("Segment", "data number first previous is_linked")  # noqa: PYI024  (half the lines)
 Frame = namedtuple("Frame", "kind flags log_id durable previous batch end")  # noqa: PYI024
 
 
@@ -33,7 +33,7 @@ def superblock(data: bytes) -> dict[str, Any]:
     for slot in (data[:4096], data[4096:8192]):
         if slot[:8] == b"kafkalit" and struct.pack(">Q", hash64(slot[:4088])) == slot[4088:]:
             version, state, generation, store_id, era, tail, chain = struct.unpack_from(">8xHB5xQ16s56xQQQ", slot)
-            if version > 1:
+            if version != 2:
                 raise Damaged(f"format {version}")
             slots.append((generation, {"id": store_id, "era": era, "seal": (tail, chain) if state == 2 else None}))
     if not slots:
@@ -42,37 +42,42 @@ def superblock(data: bytes) -> dict[str, Any]:
 
 
 def segment(data: bytes, at: int, store_id: bytes) -> Segment | None:
-    if data[at : at + 8] != b"klsegmnt" or len(data) < at + 96:
+    """A segment, or the range of a placeholder."""
+    if data[at : at + 8] not in (b"klsegmnt", b"klvacant") or len(data) < at + 96:
         return None
-    owner, number, size, before, chain, checksum = struct.unpack_from(">16x16sQQ16xQQQ", data, at)
-    if hash64(data[at : at + 80]) != checksum or owner != store_id:
+    owner, number, size, before, chain, checksum = struct.unpack_from(">12x16sII12xQQQ", data, at)
+    if hash64(data[at : at + 64]) != checksum or owner != store_id:
         return None
-    is_stub = at == 0 and len(data) >= 4096 and any(data[88:96])
-    if at + size > len(data) and not is_stub:
+    if data[at : at + 8] == b"klvacant":
+        return Segment(data[at : at + size], number, (0, 0), (0, 0), False)
+    if at + size > len(data):
         raise Damaged(f"segment {number} is short")
-    return Segment(data[at : at + size], number, (number << 32 | 96, checksum), (before, chain))
-
-
-def mark(one: Segment, end: Boundary) -> int:
-    """1 or 2 when the frames of a segment that ended there were removed, else 0."""
-    said, covered = one.data[88:96], one.data[:80] + struct.pack(">QQ", *end)
-    return next((kind for kind in (1, 2) if struct.pack(">Q", hash64(covered, kind)) == said), 0)
+    *link, check = struct.unpack_from(">QQQ", data, at + 72)
+    is_linked = hash64(data[at + 72 : at + 88], checksum) == check
+    previous = tuple(link) if is_linked else (before, chain)
+    return Segment(data[at : at + size], number, (number << 32 | 96, checksum), previous, is_linked)
 
 
 def segments(path: Path, store_id: bytes) -> Iterator[Segment]:
     """All of them; what has no valid header under the number that it would have."""
     for file in path.glob("*.segment"):
         data = file.read_bytes()
-        whole = segment(data, 0, store_id) or Segment(data, int(file.stem), (0, 0), (0, 0))
+        whole = segment(data, 0, store_id) or Segment(data, int(file.stem), (0, 0), (0, 0), False)
         assert whole.number == int(file.stem)
         yield whole
-    data, at, gap, number = b"" if path.is_dir() else path.read_bytes(), 8192, 8192, 0
+    data, at, gap = b"" if path.is_dir() else path.read_bytes(), 8192, 8192
+    numbers, gaps = [0], []
     while at < len(data):
         if found := segment(data, at, store_id):
             yield found
-            number, gap = found.number, at + len(found.data)
+            if found.first[0] and found.number in numbers:
+                raise Damaged(f"two segments {found.number}")
+            numbers += [found.number] if found.first[0] else []
+            gaps.append(data[gap:at])
+            gap = at + len(found.data)
         at = gap if found else at + 4096
-    yield Segment(data[gap:], number + 1, (0, 0), (0, 0))
+    for headless in [*gaps, data[gap:]]:
+        yield Segment(headless, max(numbers) + 1, (0, 0), (0, 0), False)
 
 
 def frame(data: bytes, at: int, number: int) -> Frame | None:
@@ -101,28 +106,26 @@ def follow(segment: Segment) -> Iterator[Frame]:
 def find_path(found: dict[int, Segment], era_segment: int) -> list[Segment]:
     for newest in sorted(found, reverse=True):
         path = [found[newest]]
-        kind = 0
-        while kind != 2 and (boundary := path[0].predecessor)[0]:
+        while (boundary := path[0].previous)[0]:
             before = found.get(boundary[0] >> 32)
-            kind = mark(before, boundary) if before else 0
-            if before is None or not (
-                kind or boundary == before.first or any(one.end == boundary for one in follow(before))
-            ):
+            if before is None or not (boundary == before.first or any(one.end == boundary for one in follow(before))):
                 break
             path.insert(0, before)
         else:
-            if era_segment not in [one.number for one in path] and not (kind and era_segment < path[0].number):
+            has_era = any(
+                one.number == era_segment or (one.is_linked and one.previous[0] >> 32 < era_segment < one.number)
+                for one in path
+            )
+            if not has_era or any(one.is_linked for one in found.values() if one.number > newest):
                 break
             return path
     raise Damaged("segments are missing")
 
 
 def frames(path: list[Segment], others: list[Segment], seal: Boundary | None) -> Iterator[Frame]:
-    bounds = [*(one.predecessor for one in path[1:]), seal]
+    bounds = [*(one.previous for one in path[1:]), seal]
     for one, bound in zip(path, bounds, strict=True):
         at, group = one.first, []
-        if bound and one is not path[-1] and mark(one, bound):
-            continue
         for found in follow(one):
             if at == bound:
                 break

@@ -24,8 +24,9 @@ from kafkalite.storage import opening, recovery
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
-from kafkalite.storage.recovery import JournalEnd, JournalScan
+from kafkalite.storage.recovery import JournalScan
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 

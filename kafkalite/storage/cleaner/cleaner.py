@@ -249,11 +249,6 @@ class Cleaner:
             if self._was_blocked:
                 self._warn_once(f"{path} is mapped by another process, so its disk space is freed only after that ends")
         self._was_blocked = bool(space.blocked)
-        if space.kept:
-            self._warn_once(
-                f"the file system of {path} cannot punch holes, so removed records stay in the file, and retention "
-                "does not bound its disk use: use a directory store, or close the store and run `kafkalite vacuum`"
-            )
         return space.freed
 
     def _warn_once(self, text: str) -> None:

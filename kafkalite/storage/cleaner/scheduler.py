@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kafkalite.errors import ClosedError, KafkaliteError
+from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
 from kafkalite.log import FailureGuard
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
@@ -135,5 +135,8 @@ def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:
     with engine.reading, engine.snapshot() as transaction:
         last_ms = max(own_ms, index.cleaned(transaction, CATALOG_LOG).time_ms)
         first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
-    elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
+    try:
+        elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
+    except CorruptRecordError:  # an interrupted cleaning has removed it
+        return 0
     return 0 if elapsed_ms < 0 else _interval(engine) - elapsed_ms / 1000  # the clock may have been set back

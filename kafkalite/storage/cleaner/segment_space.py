@@ -7,16 +7,12 @@
     4  free        frees the segments without a live batch, unless a continuous backup needs them (`upload_state`)
 
 Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
-`published`. First it writes a mark durably into the segment's header: the frames no longer count, but they ended here.
-Recovery follows the journal through the mark (`segment.mark_of`). Then it frees the space of the frames. The header
-stays, so that later segments still connect. When all segments up to one are free, that one's mark says that the journal
-begins after it, and a directory store removes the files before it. Last, the rows of the freed segments are deleted.
+`published`. First it writes a link durably into the header of the next segment that stays, which leads past them
+(`segment.Header.link`). Then it frees their space, and last it deletes their rows. If a map prevents freeing a segment,
+it keeps its row, so the next cleaning tries again.
 
 `worth_moving` and `worth_rewriting` decide, and do not use the disk. Once nothing is left to free, all steps are
 skipped until a segment ends, the catalog changes, or batches are copied.
-
-Space is freed by punching a hole even if the file is then removed, because another process's map or descriptor would
-keep its blocks. If a map prevents that, the segment keeps its row and its file, so the next cleaning tries again.
 
 Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
 between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
@@ -26,7 +22,7 @@ the segment with the newer record may be gone.
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice, pairwise, takewhile
+from itertools import islice, pairwise
 from typing import Final, NamedTuple
 
 import lmdb
@@ -34,7 +30,7 @@ import lmdb
 from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, StoreFullError
 from kafkalite.formats.records import envelope
-from kafkalite.storage import catalog, internal_logs, recovery
+from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, published
 from kafkalite.storage.cleaner.log_start import remove_before
@@ -44,6 +40,7 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.frame import padded_size
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
@@ -75,8 +72,6 @@ class FreedSpace(NamedTuple):
     freed: int = 0
     blocked: int = 0
     """A map prevents freeing it at present."""
-    kept: int = 0
-    """The file system cannot free it."""
 
 
 # Decisions
@@ -148,7 +143,7 @@ def free_segments(engine: Engine) -> FreedSpace:
         retained = upload_state.retained(engine.current_location(), engine.journal.store_id, sizes)
     if dead := dead - retained:
         engine.flush()  # makes the copies durable
-        space = _free(engine, {number: usage.sizes[number] for number in sorted(dead)})
+        space = _free(engine, {number: usage.sizes[number] for number in sorted(dead)}, retained)
 
     def settle(transaction: lmdb.Transaction) -> None:
         if index.next_log(transaction, ledger.CHANGED, 0) is None:  # else the usage may be outdated already
@@ -296,42 +291,30 @@ class _Chunk:
 # Freeing
 
 
-def _free(engine: Engine, dead: Mapping[int, int]) -> FreedSpace:
-    """Free segments, given with their sizes; see the module."""
+def _free(engine: Engine, dead: Mapping[int, int], retained: Collection[int]) -> FreedSpace:
+    """Free segments, given with their sizes; see the module. Those that are `retained` are dead, but stay.
+
+    After an interrupted cleaning, a dead segment may be off the path already. So each walk starts at a live one.
+    """
     journal = engine.journal
-    with engine.reading, engine.snapshot() as transaction:
-        tail = index.read_positions(transaction).tail
-    path = recovery.whole_path(journal, tail).headers
-    links = [_Link(header, following) for header, following in pairwise(path)]
-    beginning = list(takewhile(lambda one: one.header.number in dead or one.mark(engine), links))
-    if beginning:
-        beginning[-1].write_mark(engine, segment.FIRST)
-    for one in links:  # also before the beginning: only a marked segment may be truncated
-        if one.header.number in dead and not one.mark(engine):
-            one.write_mark(engine, segment.REMOVED)
-    blocked, kept = dict[int, int](), 0
-    for number, size in dead.items():
-        journal.forget(number)
-        try:
-            kept += 0 if journal.segments.empty(number) else size
-        except BlockingIOError:
-            blocked[number] = size
-    first = beginning[-1].header if beginning else path[0]
-    if first.predecessor:
-        journal.segments.remove_before(min([first.number, *blocked]))
-    _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in dead if number not in blocked])
-    return FreedSpace(sum(dead.values()) - sum(blocked.values()) - kept, sum(blocked.values()), kept)
+    numbers = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)]
+    for before, number in pairwise(numbers):
+        if (before in dead or before in retained) and number not in dead and number not in retained:
+            _unlink_before(journal, journal.header(number), dead, retained)
+    pinned = engine.locks.spare.holding(DEFAULT_TIMEOUT, journal.remove, dead)
+    _delete(engine, [index.SEGMENT_KEY.pack(index.SEGMENT, number) for number in dead if number not in pinned])
+    blocked = sum(dead[number] for number in pinned)
+    return FreedSpace(sum(dead.values()) - blocked, blocked)
 
 
-class _Link(NamedTuple):
-    """A segment, and the next one, which says where it ended."""
-
-    header: Header
-    following: Header
-
-    def mark(self, engine: Engine) -> segment.Mark:
-        return engine.journal.mark(self.header, self.following.predecessor, self.following.predecessor_chain)
-
-    def write_mark(self, engine: Engine, kind: segment.Mark) -> None:
-        if self.mark(engine) != kind:
-            engine.journal.write_mark(self.header, kind, self.following.predecessor, self.following.predecessor_chain)
+def _unlink_before(journal: Journal, kept: Header, dead: Collection[int], retained: Collection[int]) -> None:
+    """Take the dead segments between `kept` and the live one before it off the journal's path."""
+    while True:
+        end = kept.previous
+        while (number := segment.number_of(end.position)) in dead:
+            end = journal.header(number).previous
+        if end != kept.previous:
+            journal.link(kept, end)
+        if number not in retained:
+            return
+        kept = journal.header(number)

@@ -28,7 +28,6 @@ removes none meanwhile, the backup shares CLEANER from before its snapshot to th
 import contextlib
 import os
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -53,9 +52,8 @@ from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
 from kafkalite.system.locks import CleanerLock
@@ -86,7 +84,6 @@ class SegmentToCopy(NamedTuple):
 
     header: Header
     end: int
-    is_removed: bool = False
 
 
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:
@@ -320,9 +317,6 @@ def _copy_journal(
     is_filled = engine.settings()["durability"] != "none"
     for part, (path, at) in zip(parts, _layout(staging, parts), strict=True):
         copier.segment(part, path, at, ends_journal=part is parts[-1], is_filled=is_filled)
-        if part.is_removed:  # on some file systems, extending a file allocates the space
-            with contextlib.suppress(BlockingIOError):
-                staging.segments(store_id).empty(part.header.number)
     if positions.durable < positions.tail and not _is_whole(staging, store_id, positions):
         raise StoreFailedError(
             f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
@@ -333,15 +327,11 @@ def _copy_journal(
 
 def parts_of(source: Journal, positions: Positions) -> list[SegmentToCopy]:
     """Return the journal's segments, oldest first. Anything after a part's end was truncated by a recovery, or was
-    appended later. If a segment's frames were removed, its part is the header alone.
+    appended later.
     """
     headers = recovery.whole_path(source, positions.tail).headers
-    parts = []
-    for header, following in pairwise(headers):
-        end, chain = following.predecessor, following.predecessor_chain
-        is_removed = source.mark(header, end, chain) != segment.IN_USE
-        parts.append(SegmentToCopy(header, segment.HEADER_SIZE if is_removed else segment.byte_of(end), is_removed))
-    return [*parts, SegmentToCopy(headers[-1], segment.byte_of(positions.tail))]
+    ends = [*(header.previous.position for header in headers[1:]), positions.tail]
+    return [SegmentToCopy(header, segment.byte_of(end)) for header, end in zip(headers, ends, strict=True)]
 
 
 def _layout(place: Place, parts: Sequence[SegmentToCopy]) -> Iterator[tuple[Path, int]]:

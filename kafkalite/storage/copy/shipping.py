@@ -4,8 +4,7 @@ A journal is never overwritten before its tail, so a snapshot and the changes af
 with its position. The index is not shipped. A restore derives it, which verifies every frame.
 
 No lock is held while pieces are read, because an upload can take any time. `storage.journal.upload_state` asks the
-cleaner to keep the segments. If it frees one anyway, reading raises `CorruptRecordError`: it marks a segment before it
-frees it.
+cleaner to keep the segments. If it frees one anyway, reading raises `CorruptRecordError`.
 """
 
 import contextlib
@@ -23,8 +22,8 @@ from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.storage.repair.check import check_open_store
 from kafkalite.system import disk
 
@@ -60,26 +59,25 @@ def used_bytes(engine: Engine) -> int:
 
 
 def all_spans(journal: Journal, end: JournalEnd) -> list[JournalSpan]:
-    """Return the whole journal, under CLEANER. Of a segment whose frames were removed, only the header is needed."""
+    """Return the whole journal, under CLEANER."""
     headers = recovery.whole_path(journal, end.position).headers
-    ends = [*(JournalEnd(header.predecessor, header.predecessor_chain) for header in headers[1:]), end]
-    return [
-        JournalSpan(journal.read(segment.position_of(header.number, 0), segment.HEADER_SIZE), last, last)
-        if journal.mark(header, *last)
-        else JournalSpan(header.encode(), JournalEnd(header.start, header.checksum), last)
-        for header, last in zip(headers, ends, strict=True)
-    ]
+    ends = [*(header.previous for header in headers[1:]), end]
+    return [_span_of(header, last) for header, last in zip(headers, ends, strict=True)]
+
+
+def _span_of(header: segment.Header, end: JournalEnd) -> JournalSpan:
+    return JournalSpan(header.encode() + header.encode_link(), JournalEnd(header.start, header.checksum), end)
 
 
 def spans_between(journal: Journal, start: JournalEnd, end: JournalEnd) -> list[JournalSpan]:
     """Return the journal from `start` on; raises `CorruptRecordError` unless it continues from there.
 
-    It follows the headers backward, because a single file keeps the headers of rolls that a recovery has discarded.
+    The headers are without their links: a restore to an earlier time needs the segments that they skip.
     """
     spans = []
     while segment.number_of(end.position) > segment.number_of(start.position):
         header = journal.header(segment.number_of(end.position))
-        spans.append(JournalSpan(header.encode(), JournalEnd(header.start, header.checksum), end))
+        spans.append(_span_of(header._replace(link=None), end))
         end = JournalEnd(header.predecessor, header.predecessor_chain)
     if end != start:
         if end.position <= start.position or next(journal.frames(*start), None) is None:
@@ -95,13 +93,16 @@ def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd
     """
     number = segment.number_of(point.position)
     with contextlib.suppress(CorruptRecordError):
-        spans = {segment.number_of(span.end.position): span for span in all_spans(journal, end)}
-        if min(spans) > number or journal.header(min(spans)).era > era:
+        headers = recovery.whole_path(journal, end.position).headers
+        if following := next((header for header in headers if header.skips(number)), None):
+            return point.position > following.predecessor
+        if headers[0].number > number or headers[0].era > era:
             return False
-        if (span := spans.get(number)) is None or span.end.position < point.position:
+        span = next((one for one in all_spans(journal, end) if segment.number_of(one.end.position) == number), None)
+        if span is None or span.end.position < point.position:
             return True
-        if point not in (span.start, span.end) and span.start != span.end:
-            return _verified_end(journal, span, point.position - span.start.position) != point
+        if point not in (span.start, span.end):
+            return _read_commits(journal, span, point.position - span.start.position)[1] != point
     return False
 
 
@@ -114,30 +115,30 @@ def read_pieces(
     """
     pieces: list[Piece] = []
     for count, span in enumerate(spans, 1):  # noqa: B007  (used after the loop)
-        start = span.start.position
-        first = segment.position_of(segment.number_of(start), 0)
-        end = _verified_end(journal, span, room)
+        data, end = _read_commits(journal, span, room)
         if span.header:
-            pieces.append((first, span.header))
-        if end != span.start:
-            pieces.append((start, journal.read(start, end.position - start)))
-            if any(journal.read(first + segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT)):
-                _verified_end(journal, span, room)  # if the frames are still there, they were when they were read
+            pieces.append((span.start.position - segment.HEADER_SIZE, span.header))
+        if data:
+            pieces.append((span.start.position, data))
         room -= span.size
         if room <= 0:
             break
     return pieces, end, [*([JournalSpan(b"", end, span.end)] if end != span.end else []), *spans[count:]]
 
 
-def _verified_end(journal: Journal, span: JournalSpan, room: int) -> JournalEnd:
-    """Verify a span's frames up to its end, or to the first end of a commit after `room` bytes; return that end."""
-    end = span.start
+def _read_commits(journal: Journal, span: JournalSpan, room: int) -> tuple[bytes, JournalEnd]:
+    """Return a span's frames up to its end, or to the first end of a commit after `room` bytes; and that end.
+
+    They are the copies that were verified, because the cleaner may overwrite the segment at any time.
+    """
+    frames, end = list[bytes](), span.start
     if end == span.end:
-        return end
+        return b"", end
     for found in journal.frames(*span.start):
+        frames += found.encode()
         end = JournalEnd(found.end, found.chain)
         if end == span.end or (found.is_commit and end.position - span.start.position >= room):
-            return end
+            return b"".join(frames), end
     raise CorruptRecordError(
         f"segment {segment.number_of(end.position)} has no valid frame at byte {segment.byte_of(end.position)}"
     )

@@ -83,6 +83,11 @@ class Frame(NamedTuple):
     def is_commit(self) -> bool:
         return bool(self.flags & COMMIT)
 
+    def encode(self) -> tuple[bytes, bytes, bytes]:
+        """Return the frame's header, batch and padding."""
+        head = _pack_head(MAGIC, self.kind, self.flags, 0, self.log_id, self.length, self.durable, self.previous)
+        return head + _pack_chain(self.chain), self.batch, PADDING[self.length % ALIGNMENT]
+
 
 def padded_size(length: int) -> int:
     """Return the size in its segment of a frame with a batch of `length` bytes."""

@@ -5,21 +5,24 @@ and a segment in use is never truncated. Before a read, the file's size is check
 its file's end is killed.
 
 Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
-file system without holes, a map prevents the truncation of a removed segment, so all maps are released after a while.
+file system without holes, a map keeps the space of a removed segment, so all maps are released after a while.
+
+A single file reuses the range of a removed segment, and a value stored there could imitate a frame that a reader still
+looks for. So bytes count only if `Segments.changes` is the same after they were copied as before they were located.
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
 the journal drops it.
 """
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary, ref
 
 from kafkalite.errors import CorruptRecordError, StorePermissionError
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
-from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, Mark, OpenSegment, Segments
+from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, JournalEnd, OpenSegment, Segments
 from kafkalite.system import background, clock, disk
 
 MAX_MAPS: Final = 128
@@ -41,6 +44,8 @@ class _Map(NamedTuple):
     file: "ref[disk.OpenFile]"
     end: int
     data: memoryview
+    changes: int
+    """The value of `Segments.changes` before the segment was located."""
     unmapped: OpenSegment | None = None
     """The open segment, if `data` is empty because the platform reads without a map."""
 
@@ -63,12 +68,13 @@ class Journal:
 
     def __init__(self, segments: Segments, store_id: bytes, *, releases_maps: bool = False) -> None:
         self.segments = segments
+        self._changes = segments.changes
         self.store_id = store_id
         self._releases_maps = releases_maps
         self._release_at = 0.0
         _all_maps[id(self)] = self._maps = _Maps()
-        self._files: dict[int, OpenSegment] = {}
-        """Segments that are open for writing: the newest of those in use."""
+        self._files: dict[int, tuple[int, OpenSegment]] = {}
+        """The newest segments in use, open for writing, each after the value that `Segments.changes` had."""
         self.write_count = 0
         """How many writes this process has attempted."""
 
@@ -77,23 +83,23 @@ class Journal:
     def write(self, position: int, buffers: Sequence[bytes | memoryview], size: int) -> None:
         """Write buffers of `size` bytes in total from `position` on, within one segment; raises the disk's OSError."""
         self.write_count += 1
-        fd, start, _held = self._files.get(position >> NUMBER_SHIFT) or self._file(position >> NUMBER_SHIFT)
+        fd, start, _held = self._file(position >> NUMBER_SHIFT)
         disk.write(fd, buffers, start + (position & BYTE_MASK), size)
 
     def _file(self, number: int) -> OpenSegment:
         """Return a segment, open for writing. The caller holds it while it uses the descriptor."""
-        found = self._files.get(number)
-        if found is None:
-            found = self.segments.open(number, write=True)
+        changes, found = self._changes[0], self._files.get(number)
+        if found is None or found[0] != changes:
+            found = changes, self.segments.open(number, write=True)
             while len(self._files) >= MAX_FILES:
                 self._files.pop(min(self._files, default=number), None)
             self._files[number] = found
-        return found
+        return found[1]
 
     def begin_segment(self, header: Header) -> None:
-        """Write the header of a prepared segment."""
+        """Write the header of a prepared segment, or write it again. Its link stays as it is."""
         self._maps.pop(header.number, None)
-        self.write(segment.position_of(header.number, 0), [header.encode()], segment.HEADER_SIZE)
+        self.write(segment.position_of(header.number, 0), [header.encode()], segment.LINK_AT)
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
         """Return the header of the segment that follows the journal's end at `tail`."""
@@ -137,26 +143,30 @@ class Journal:
 
     def header(self, number: int) -> Header:
         """Return the header of a segment; raises `CorruptRecordError`."""
-        start = segment.position_of(number, 0)
-        header = segment.decode_header(self.read(start, segment.HEADER_SIZE), self.store_id)
-        assert header is not None, "a map is made only of a segment with a valid header"
-        return header
+        while True:
+            changes = self._changes[0]
+            header = self._open(number)[0]
+            if changes == self._changes[0]:
+                return header
 
-    def mark(self, header: Header, end: int, chain: int) -> Mark:
-        """Return the mark of a segment whose frames, by the next header, ended at `end` with `chain`."""
-        start = segment.position_of(header.number, segment.MARK_AT)
-        found = self.read(start, segment.HEADER_SIZE - segment.MARK_AT)
-        if found.strip(b"\0"):
-            for kind in (segment.REMOVED, segment.FIRST):
-                if found == segment.mark_of(header, kind, end, chain):
-                    return kind
-        return segment.IN_USE
+    def _open(self, number: int) -> tuple[Header, OpenSegment]:
+        try:
+            try:
+                opened = self._file(number)
+            except StorePermissionError:
+                opened = self.segments.open(number, write=False)
+        except FileNotFoundError as error:
+            raise CorruptRecordError(f"segment {number} is missing") from error
+        header = segment.decode_header(disk.read(opened[0], segment.HEADER_SIZE, opened[1]), self.store_id)
+        if header is None or header.number != number:
+            raise CorruptRecordError(f"segment {number} has no valid header")
+        return header, opened
 
-    def write_mark(self, header: Header, kind: Mark, end: int, chain: int) -> None:
-        """Write durably that the frames of a segment no longer count; see `mark`."""
-        mark = segment.mark_of(header, kind, end, chain)
-        self.write(segment.position_of(header.number, segment.MARK_AT), [mark], len(mark))
-        fd, _, _held = self._file(header.number)
+    def link(self, header: Header, end: JournalEnd) -> None:
+        """Write durably that the segments between `end` and this one no longer count."""
+        data = header._replace(link=end).encode_link()
+        self.write(segment.position_of(header.number, segment.LINK_AT), [data], len(data))
+        fd, _, _held = self.segments.open(header.number, write=True)
         disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
@@ -168,6 +178,8 @@ class Journal:
         else:
             fd, start, _held = found.unmapped
             data = disk.read(fd, min(length, found.end - start - at), start + at)
+        if found.changes != self._changes[0]:
+            return self.read(position, length)
         if len(data) != length:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
         return data
@@ -183,33 +195,24 @@ class Journal:
     def _checked(self, position: int) -> _Map:
         """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
         found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
+        if found.changes != self._changes[0]:
+            self._maps.clear()
+            found = self._map(position)
         if found.file_size() < found.end:
-            if found.unmapped is not None and segment.is_stub(found.unmapped[0]):
-                return self._map(position)
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
         return found
 
     def _map(self, position: int) -> _Map:
-        number = segment.number_of(position)
-        try:
-            fd, start, file = self._file(number)
-        except FileNotFoundError as error:
-            raise CorruptRecordError(f"segment {number} is missing") from error
-        except StorePermissionError:
-            fd, start, file = self.segments.open(number, write=False)
-        header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
-        if header is None or header.number != number:
-            raise CorruptRecordError(f"segment {number} has no valid header")
-        if not (self.segments.is_single_file or disk.MAPS_PIN_SPACE):
-            segment.prevent_truncation(fd)
-        size = min(header.size, disk.file_size(fd) - start)
-        if size < header.size and not segment.is_stub(fd):
+        number, changes = segment.number_of(position), self._changes[0]
+        header, (fd, start, file) = self._open(number)
+        end = start + header.size
+        if disk.file_size(fd) < end:
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
-        _make_room(size)
+        _make_room(header.size)
         if disk.MAPS_PIN_SPACE:
-            found = _Map(ref(file), start + size, memoryview(b""), (fd, start, file))
+            found = _Map(ref(file), end, memoryview(b""), changes, (fd, start, file))
         else:
-            found = _Map(ref(file), start + size, disk.map_read_only(fd, start, size))
+            found = _Map(ref(file), end, disk.map_read_only(fd, start, header.size), changes)
         self._maps[number] = found
         if self._releases_maps and (now := clock.monotonic()) >= self._release_at:
             background.after(RELEASE_SECONDS, self._release)
@@ -226,8 +229,10 @@ class Journal:
         if position >= end:
             return end_chain if position == end else None
         following = self._following(position, end)
-        if following is not None and position >= following.predecessor:
-            return following.predecessor_chain if position == following.predecessor else None
+        if following is not None and position == following.predecessor:
+            return following.predecessor_chain
+        if following is not None and position >= following.previous.position:
+            return following.previous.chain if position == following.previous.position else None
         found = frame.decode(self._whole(position), segment.byte_of(position), position)
         return found.previous if found else None
 
@@ -242,6 +247,8 @@ class Journal:
         if following is not None and position == following.predecessor:
             position, start = segment.position_of(following.number, 0), following.start
             following = self._following(position, end)
+        if following is not None and following.link is not None:
+            raise CorruptRecordError(f"the journal after {position:#x} is incomplete: the cleaner has freed a part")
         stop = following.predecessor if following is not None else end
         at = whole = start
         while at < stop and (at - position < most or whole == start):
@@ -252,17 +259,20 @@ class Journal:
             whole = at if flags & frame.COMMIT else whole
         data = self.read(start, whole - start)
         if start != position:
-            data = self.header(segment.number_of(start)).encode() + data
+            data = self.header(segment.number_of(start)).encode().ljust(segment.HEADER_SIZE, b"\0") + data
         return position, data, whole
 
     def _following(self, position: int, end: int) -> Header | None:
         """Return the header of the next segment of a journal that ends at `end`."""
-        for number in range(segment.number_of(position) + 1, segment.number_of(end) + 1):
-            try:
-                return self.header(number)
-            except CorruptRecordError:  # numbers may have gaps
-                continue
-        return None
+        number, last = segment.number_of(position), segment.number_of(end)
+        if number == last:
+            return None
+        try:
+            return self.header(number + 1)
+        except CorruptRecordError:  # numbers may have gaps
+            return next(
+                (one.header for one in self.segments.extents() if one.header and number < one.number <= last), None
+            )
 
     def frame(self, position: int, length: int) -> Frame | None:
         """Return the frame with a batch of `length` bytes at `position`, verified; None if other bytes are there."""
@@ -272,12 +282,15 @@ class Journal:
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
         """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
-        number = segment.number_of(start)
+        number, changes = segment.number_of(start), self._changes[0]
         data = self._whole(start)
         at = segment.byte_of(start)
         stop = len(data) if end is None else segment.byte_of(end)
         while at < stop:
             found = frame.decode(data, at, segment.position_of(number, at))
+            if changes != self._changes[0]:
+                changes, data = self._changes[0], self._whole(start)
+                continue
             if found is None or found.previous != previous:
                 return
             yield found
@@ -292,17 +305,28 @@ class Journal:
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
-        fd, _, _held = self.segments.open(extent.number, write=False)
+        file = (
+            self.segments.root.file()
+            if self.segments.is_single_file
+            else self.segments.open(extent.number, write=False)[2]
+        )
+        fd = file.fd
         size = min(extent.size, max(0, disk.file_size(fd) - extent.start))
         data = disk.map_read_only(fd, extent.start, size) if size else b""
         return valid_frames(data, extent.number)
 
     # Lifecycle
 
-    def forget(self, number: int) -> None:
-        """Close a segment that was removed."""
-        self._maps.pop(number, None)
-        self._files.pop(number, None)
+    def remove(self, numbers: Collection[int]) -> set[int]:
+        """Remove segments that are not on the journal's path, under SPARE; see `Segments.remove`."""
+        for number in numbers:
+            self._maps.pop(number, None)
+            self._files.pop(number, None)
+        return self.segments.remove(numbers)
+
+    def share(self, changes: memoryview) -> None:
+        """Use the counter that the store's processes share, before anything is read; see `Segments.changes`."""
+        self._changes = self.segments.changes = changes
 
     def close(self) -> None:
         """Close all files. Threads that still read continue with the maps that they hold."""

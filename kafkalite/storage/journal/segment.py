@@ -5,24 +5,26 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
     at  size  field
      0     8  magic              b"klsegmnt"
      8     2  format version
-    10     6  zero
-    16    16  store id
-    32     8  number
-    40     8  size               bytes of the segment, this header included; a multiple of 4096
-    48     4  era                of the store when the segment was started
-    52     4  zero
-    56     8  created            ms since 1970 UTC
-    64     8  predecessor        position at which the segment before ends; 0 for the first
-    72     8  predecessor chain  the chain there
-    80     8  checksum           XXH3 of bytes 0 to 80; seeds the chain of the segment's first frame
-    88     8  mark               0, or that the segment's frames were removed (`mark_of`)
+    10     2  zero
+    12    16  store id
+    28     4  number
+    32     4  size               bytes of the segment, this header included; a multiple of 4096
+    36     4  era                of the store when the segment was started
+    40     8  created            ms since 1970 UTC
+    48    16  predecessor        position at which the segment before ends, and the chain there; zeros for the first
+    64     8  checksum           XXH3 of bytes 0 to 64; seeds the chain of the segment's first frame
+    72    24  link               zeros, or where the last segment before it that was not removed ends (`Header.link`)
 
-and frames follow at 96. In a directory a segment is the file NUMBER.segment (20 digits). In a single-file store
-segments are ranges, one after another after the superblock. The next segment is prepared ahead, filled with zeros, so
-a roll only writes.
+and frames follow at 96. The next segment is prepared ahead, filled with zeros, so a roll only writes. A removed segment
+leaves nothing behind: its successor's link leads past it.
 
-The space of a removed segment becomes a hole. If the file system has no holes, a directory store truncates the file
-to a stub instead, and a single file keeps the space. Nothing reads a removed segment beyond its header.
+In a directory a segment is the file NUMBER.segment (20 digits). In a single file, segments are ranges in any order. A
+range without a segment has a *placeholder*: a header with the magic b"klvacant", and number 0 if the range is free, or
+the number of the segment that is prepared there. So a walk leads from header to header, and never reads a value that
+could imitate one. If damage makes it search, it finds no old value either: a range is durably zeroed before it is free.
+
+Other processes may still know the range of a removed segment, or have its file open. So `Segments.changes`, in shared
+memory, is incremented before a segment is removed, and before anything is stored in a reused range.
 
 An open store is accessed through descriptors, because a user may move it and create another store at its old path.
 `Root` keeps the directory or the single file open, and `Engine.current_location` finds its current path. A deleted
@@ -35,26 +37,25 @@ OFD lock lasts while any duplicate is open, so a map in a forked child would kee
 
 import contextlib
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from struct import Struct
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kafkalite.config import KIB
-from kafkalite.errors import ClosedError, CorruptRecordError, StoreGoneError, StorePermissionError
+from kafkalite.errors import ClosedError, CorruptRecordError, StoreBusyError, StoreFullError, StoreGoneError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.journal import superblock
 from kafkalite.system import disk
 from kafkalite.system.access import FileAccess
-from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 from kafkalite.system.permissions import of_directory_store
 
 MAGIC: Final = b"klsegmnt"
-FORMAT_VERSION: Final = 1
-_LAYOUT: Final = Struct(">8sH6x16sQQI4xqQQ")
+VACANT: Final = b"klvacant"
+_LAYOUT: Final = Struct(">8sH2x16sIIIqQQ")
 _CHECKSUM: Final = Struct(">Q")
 _END: Final = Struct(">QQ")
-MARK_AT: Final = 88
+LINK_AT: Final = 72
 HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 FIRST_SIZE: Final = 512 * KIB
@@ -62,7 +63,14 @@ LOCK_TIMEOUT: Final = 60.0
 NUMBER_SHIFT: Final = 32
 BYTE_MASK: Final = 0xFFFF_FFFF
 _FILE_NAME: Final = re.compile(r"\d{20}\.segment")
-assert _LAYOUT.size + _CHECKSUM.size == MARK_AT
+assert _LAYOUT.size + _CHECKSUM.size == LINK_AT
+
+
+class JournalEnd(NamedTuple):
+    """Where a journal, or a segment of it, ends: a position, and the chain of the frame before."""
+
+    position: int
+    chain: int
 
 
 class Header(NamedTuple):
@@ -75,73 +83,55 @@ class Header(NamedTuple):
     created_ms: int
     predecessor: int
     predecessor_chain: int
+    link: JournalEnd | None = None
+    """If the predecessor was removed: the end of the last earlier segment that was not, or zeros if there is none."""
 
-    def encode(self) -> bytes:
-        fields = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *self)
-        return (fields + _CHECKSUM.pack(hash64(fields))).ljust(HEADER_SIZE, b"\0")
+    def encode(self, magic: bytes = MAGIC) -> bytes:
+        """Return the part that never changes: all but the link."""
+        fields = _LAYOUT.pack(magic, superblock.FORMAT_VERSION, *self[:-1])
+        return fields + _CHECKSUM.pack(hash64(fields))
+
+    def encode_link(self) -> bytes:
+        """Return the bytes from `LINK_AT` on."""
+        if self.link is None:
+            return bytes(HEADER_SIZE - LINK_AT)
+        end = _END.pack(*self.link)
+        return end + _CHECKSUM.pack(hash64(end, self.checksum))
 
     @property
     def checksum(self) -> int:
         """The seed of the first frame's chain."""
-        return hash64(_LAYOUT.pack(MAGIC, FORMAT_VERSION, *self))
+        return hash64(_LAYOUT.pack(MAGIC, superblock.FORMAT_VERSION, *self[:-1]))
 
     @property
     def start(self) -> int:
         """Position of the first frame."""
         return position_of(self.number, HEADER_SIZE)
 
+    @property
+    def previous(self) -> JournalEnd:
+        """Where the journal before this segment ends now; zeros if it begins here."""
+        return self.link or JournalEnd(self.predecessor, self.predecessor_chain)
 
-def decode_header(data: bytes, store_id: bytes | None = None) -> Header | None:
+    def skips(self, number: int) -> bool:
+        """Return whether the link leads past a segment number."""
+        return self.link is not None and number_of(self.link.position) < number < self.number
+
+
+def decode_header(data: bytes, store_id: bytes | None = None, magic: bytes = MAGIC) -> Header | None:
     """Return the header at the start of `data`; None if it fails its check, or is not of the store with this id."""
-    if len(data) < HEADER_SIZE or not data.startswith(MAGIC):
+    if len(data) < HEADER_SIZE or not data.startswith(magic):
         return None
     fields = data[: _LAYOUT.size]
     if _CHECKSUM.unpack_from(data, _LAYOUT.size)[0] != hash64(fields):
         return None
     _, _, *rest = _LAYOUT.unpack(fields)
     header = Header(*rest)
-    return header if store_id in (None, header.store_id) else None
-
-
-Mark = Literal[0, 1, 2]
-"""What a segment's header says of its frames: `IN_USE`, `REMOVED`, or `FIRST`."""
-IN_USE: Final = 0
-REMOVED: Final = 1
-"""The segment's frames were removed. The journal continues after its end."""
-FIRST: Final = 2
-"""Like `REMOVED`, and all earlier segments were removed as well: the journal begins after this one."""
-
-
-def mark_of(header: Header, kind: Mark, end: int, chain: int) -> bytes:
-    """Return the mark for a segment that ended at position `end` with `chain`, as the next segment's header says.
-
-    It confirms that end after the frames are gone.
-    """
-    fields = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *header)
-    return _CHECKSUM.pack(hash64(fields + _END.pack(end, chain), kind))
-
-
-def is_stub(fd: int) -> bool:
-    """Return whether a file is a removed segment of a directory store, which may be shorter than its header says."""
-    data = disk.read(fd, UNIT, 0)
-    return len(data) == UNIT and data.startswith(MAGIC) and any(data[MARK_AT:HEADER_SIZE])
-
-
-def prevent_truncation(fd: int) -> None:
-    """Keep the cleaner from truncating a segment's file, until the descriptor and its maps are closed."""
-    ProcessLock("segment's map", disk.lock_call(fd, FIRST_BYTE, exclusive=False)).take(LOCK_TIMEOUT)
-
-
-def _truncate_to_stub(fd: int) -> None:
-    """Raises `BlockingIOError` while a process maps the file: the truncation could kill it."""
-    try:
-        if not disk.is_taken(disk.lock_call(fd, FIRST_BYTE)):
-            raise BlockingIOError("the segment is mapped")
-        disk.truncate(fd, UNIT)
-    except StorePermissionError as error:  # Windows refuses by itself
-        raise BlockingIOError(str(error)) from error
-    finally:
-        disk.unlock_call(fd, FIRST_BYTE)()
+    if store_id not in (None, header.store_id) or not header.size or header.size % UNIT:
+        return None
+    linked = header._replace(link=JournalEnd(*_END.unpack_from(data, LINK_AT)))
+    is_linked = linked.previous.position < header.predecessor and linked.encode_link() == data[LINK_AT:HEADER_SIZE]
+    return linked if is_linked else header
 
 
 def position_of(number: int, byte: int) -> int:
@@ -188,6 +178,8 @@ class Segments(Protocol):
     root: "Root"
     is_single_file: bool
     """Whether flushing one segment flushes all."""
+    changes: memoryview
+    """A counter: when it changes, open segments must be opened again. It changes under SPARE."""
 
     def extents(self) -> list[Extent]:
         """Return all segments of the store, by number. `header` is None without a valid header of this store."""
@@ -196,19 +188,19 @@ class Segments(Protocol):
         """Open a segment; raises `StoreGoneError`, and `FileNotFoundError` when only the segment is missing."""
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
-        """Durably make room for a segment of `size` bytes that reads as zeros; an unfinished one is overwritten."""
+        """Durably make room for a segment of `size` bytes that reads as zeros, instead of an unfinished one.
 
-    def empty(self, number: int) -> bool:
-        """Free the space of a marked segment's frames. Its header stays, and other processes may have it open.
-
-        Return False if the file system cannot. Raises `BlockingIOError` if a map prevents it at present.
+        If that fails, the space is freed again.
         """
 
-    def remove(self, number: int) -> None:
-        """Remove a segment, if the layout can."""
+    def remove(self, numbers: Collection[int]) -> set[int]:
+        """Free the space of segments, which other processes may have open. Return those that a map pins at present."""
 
-    def remove_before(self, number: int) -> None:
-        """Remove all segments with lower numbers, if the layout can."""
+    def used_bytes(self) -> int:
+        """Return the disk space of the superblock and all segments."""
+
+    def fit(self, least: int, most: int, room: int) -> int:
+        """Return the best size from `least` to `most` for a segment that adds at most `room` bytes; 0 if none fits."""
 
 
 class Root:
@@ -274,13 +266,18 @@ class DirectorySegments:
         self._directory = file.parent
         self._superblock = file.name
         self._store_id = store_id
+        self.changes = memoryview(bytearray(8)).cast("Q")
         fd = disk.open_directory(self._directory)
         identity = disk.entry_identity(fd, file.name)
         self.root = Root(self._directory, fd, lambda fd: disk.entry_identity(fd, file.name) == identity)
 
     def extents(self) -> list[Extent]:
         root = self.root.verified()
-        return [self._extent(root.fd, name) for name in sorted(disk.names_in(root.fd)) if _FILE_NAME.fullmatch(name)]
+        found = []
+        for name in sorted(filter(_FILE_NAME.fullmatch, disk.names_in(root.fd))):
+            with contextlib.suppress(FileNotFoundError):  # removed meanwhile
+                found.append(self._extent(root.fd, name))
+        return found
 
     def _extent(self, root: int, name: str) -> Extent:
         path = self._directory / name
@@ -288,10 +285,9 @@ class DirectorySegments:
         try:
             header = decode_header(disk.read(fd, HEADER_SIZE, 0), self._store_id)
             number, size = int(path.stem), disk.file_size(fd)
-            is_short = header is not None and size < header.size and not is_stub(fd)
         finally:
             disk.close(fd)
-        if header and (header.number != number or is_short):
+        if header and (header.number != number or size < header.size):
             raise CorruptRecordError(
                 f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes"
             )
@@ -322,30 +318,41 @@ class DirectorySegments:
             return directory
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
-        fd, _, _held = self._open(number, write=True, create=True)
-        with disk.translated(f"cannot prepare {self.path(number)} ({size} bytes)"):
-            (disk.fill_with_zeros if zeros else disk.reserve)(fd, 0, size)
-            disk.flush(fd)
+        self.remove([number])
+        try:
+            fd, _, _held = self._open(number, write=True, create=True)
+            with disk.translated(f"cannot prepare {self.path(number)} ({size} bytes)"):
+                (disk.fill_with_zeros if zeros else disk.reserve)(fd, 0, size)
+                disk.flush(fd)
+        except StoreFullError:
+            self.remove([number])
+            raise
         root = self.root.file()
         disk.flush_directory(self._directory, root.fd)
 
-    def empty(self, number: int) -> bool:
-        with contextlib.suppress(FileNotFoundError):  # removed before this was interrupted
-            fd, _, _held = self.open(number, write=True)
-            size = disk.file_size(fd)
-            if size > UNIT and not disk.punch_hole(fd, UNIT, size) and is_stub(fd):
-                _truncate_to_stub(fd)
-        return True
+    def remove(self, numbers: Collection[int]) -> set[int]:
+        """A hole is punched first, because another process's map or descriptor would keep the file's blocks."""
+        root, pinned = self.root.verified(), set[int]()
+        for number in numbers:
+            try:
+                fd, _, _held = self.open(number, write=True)
+                self.changes[0] += 1
+                if (size := disk.file_size(fd)) > UNIT:
+                    disk.punch_hole(fd, UNIT, size)
+                disk.unlink(self.path(number), root.fd)
+            except BlockingIOError:
+                pinned.add(number)
+            except FileNotFoundError:
+                continue
+        return pinned
 
-    def remove(self, number: int) -> None:
-        root = self.root.verified()
-        disk.unlink(self.path(number), root.fd)
+    def used_bytes(self) -> int:
+        directory = self.root.current_path()
+        names = filter(_FILE_NAME.fullmatch, disk.names_in(self.root.file().fd))
+        return superblock.SIZE + sum(disk.path_size(directory / name) for name in names)
 
-    def remove_before(self, number: int) -> None:
-        root = self.root.verified()
-        for name in sorted(disk.names_in(root.fd)):
-            if _FILE_NAME.fullmatch(name) and name < file_name(number):
-                disk.unlink(self._directory / name, root.fd)
+    def fit(self, least: int, most: int, room: int) -> int:
+        return min(most, room - room % UNIT) if room >= least else 0
 
     def path(self, number: int) -> Path:
         """Return a segment's path, unless the store was moved since it was opened."""
@@ -357,89 +364,165 @@ def file_name(number: int) -> str:
     return f"{number:020d}.segment"
 
 
+FREE: Final = 0
+"""The number of a free range of a single file."""
+UNKNOWN: Final = -1
+"""The number of a range without a valid header or placeholder."""
+
+
+def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
+    """Yield all ranges of a single file, in its order. A segment may be longer than the file: then it is damaged."""
+    end, at = disk.file_size(fd), superblock.SIZE
+    gap = at
+    while at < end:
+        data = disk.read(fd, HEADER_SIZE, at)
+        header = decode_header(data, store_id)
+        found = header or decode_header(data, store_id, VACANT)
+        if found is None:
+            at += UNIT
+            continue
+        if gap < at:
+            yield Extent(UNKNOWN, gap, at - gap, None)
+        yield Extent(found.number, at, header.size if header else min(found.size, end - at), header)
+        at = gap = at + found.size
+    if gap < end:
+        yield Extent(UNKNOWN, gap, end - gap, None)
+
+
 class SingleFileSegments:
-    """Ranges of one file after the superblock, found by walking from header to header."""
+    """Ranges of one file after the superblock. The file is never truncated, because other processes may map it."""
 
     is_single_file = True
 
     def __init__(self, file: Path, store_id: bytes | None) -> None:
         self._path = file
         self._store_id = store_id
-        self._found: dict[int, Extent] = {}
+        self.changes = memoryview(bytearray(8)).cast("Q")
+        self._known: tuple[int, dict[int, int]] = 0, {}
+        """The value of `changes` before the last walk, and where that found the segments."""
         fd = disk.open_file(file, write=disk.may_write(file))
         self.root = Root(file, fd, lambda fd: disk.link_count(fd) > 0)
 
     def extents(self) -> list[Extent]:
-        file = self.root.file()
-        found = list(self._walk(file.fd))
-        self._found = {extent.number: extent for extent in found if extent.header}
-        return sorted(found)
+        """A range with a damaged header gets the number that the next segment would have."""
+        ranges = [one for one in self._ranges() if one.number != FREE]
+        following = max((one.number for one in ranges if one.header), default=0) + 1
+        return sorted(one._replace(number=following) if one.number == UNKNOWN else one for one in ranges)
 
-    def _walk(self, fd: int) -> Iterator[Extent]:
-        """Yield segments, and the ranges without a valid header between and after them: a prepared segment, or one with
-        a damaged header. Such a range has the number that the segment would have.
-        """
-        end, at, number = disk.file_size(fd), superblock.SIZE, 0
-        gap = at
-        while at < end:
-            header = decode_header(disk.read(fd, HEADER_SIZE, at), self._store_id)
-            if header is None:
-                at += UNIT
-                continue
-            if at + header.size > end:
-                end = disk.file_size(fd)  # another process may have finished this segment's preparation meanwhile
-            if at + header.size > end:
+    def _ranges(self) -> list[Extent]:
+        file, changes = self.root.file(), None
+        while changes != self.changes[0]:
+            changes, ranges = self.changes[0], list(walk(file.fd, self._store_id))
+        end, starts = disk.file_size(file.fd), dict[int, int]()
+        for number, start, size, header in ranges:
+            if header and start + size > end:
                 raise CorruptRecordError(
-                    f"{self._path} ends at byte {end}, within segment {header.number} ({header.size} bytes from {at})"
+                    f"{self._path} ends at byte {end}, within segment {number} ({size} bytes from {start})"
                 )
-            if header.number <= number:
+            if header and starts.setdefault(number, start) != start:
                 raise CorruptRecordError(
-                    f"{self._path} has segment {header.number} at byte {at}, behind segment {number}: a block was "
-                    "written where it does not belong"
+                    f"{self._path} has segment {number} at bytes {starts[number]} and {start}: a block was written "
+                    "where it does not belong"
                 )
-            if gap < at:
-                yield Extent(number + 1, gap, at - gap, None)
-            number = header.number
-            yield Extent(number, at, header.size, header)
-            at = gap = at + header.size
-        if gap < end:
-            yield Extent(number + 1, gap, end - gap, None)
+        self._known = changes, {one.number: one.start for one in ranges if one.number > FREE} | starts
+        return ranges
 
     def open(self, number: int, *, write: bool) -> OpenSegment:  # noqa: ARG002  (all share one descriptor)
-        file = self.root.file()
-        return file.fd, self._start_of(number), file
-
-    def _start_of(self, number: int) -> int:
-        """Return the byte at which a segment starts: at its header, or after all others if it does not exist yet."""
-        known = self._found.get(number)
-        return known.start if known is not None else self._find_start(number)
-
-    def _find_start(self, number: int) -> int:
-        """Like `_start_of`, by a walk. It does not read `_found`: another thread may put an older walk there."""
-        start = superblock.SIZE
-        for extent in self.extents():
-            if extent.header is not None:
-                if extent.number == number:
-                    return extent.start
-                start = extent.start + extent.size
-        return start
+        file, (changes, starts) = self.root.file(), self._known
+        if changes == self.changes[0] and number in starts:
+            return file.fd, starts[number], file
+        found = [one for one in self._ranges() if one.number == number]
+        if not found:
+            raise FileNotFoundError(f"{self._path} has no segment {number}")
+        return file.fd, max(found, key=lambda one: one.header is not None).start, file
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
+        """Take the beginning of the first free run that is long enough, or else extend the file.
+
+        The placeholder of the rest covers no more than the free range that it is in. So whichever of these writes
+        survive a power failure, no placeholder ever covers a segment.
+        """
         file = self.root.verified()
-        start = self._find_start(number)
-        with disk.translated(f"cannot extend {self._path} by {size} bytes"):
-            (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start, start + size)
+        ranges = self._ranges()
+        if unfinished := {one.number for one in ranges if one.number == number or (one.number > 0 and not one.header)}:
+            if self.remove(unfinished):
+                raise StoreBusyError(f"{self._path} is mapped by another process: try again")
+            ranges = self._ranges()
+        length = disk.file_size(file.fd)
+        *runs, last = self._free_runs(file.fd, ranges)
+        start = next((first for first, end in runs if end - first >= size), last[0])
+        end = start + size
+        try:
+            with disk.translated(f"cannot prepare a segment of {size} bytes in {self._path}"):
+                for one in ranges:
+                    if one.start < end < one.start + one.size:
+                        self._write_placeholder(file.fd, FREE, end, one.start + one.size)
+                self._write_placeholder(file.fd, number, start, end)
+                if zeros or (start < length and not disk.punch_hole(file.fd, start + UNIT, min(end, length))):
+                    disk.fill_with_zeros(file.fd, start + HEADER_SIZE, end)
+                else:
+                    disk.reserve(file.fd, start + HEADER_SIZE, end)
+                disk.flush(file.fd)
+        except StoreFullError:
+            if end > length:  # nothing has ever mapped this part
+                disk.truncate(file.fd, length)
+            self.remove([number])
+            raise
+        if start < length:
+            self.changes[0] += 1
+
+    def _free_runs(self, fd: int, ranges: Sequence[Extent]) -> list[tuple[int, int]]:
+        """Return start and end of each run of free ranges. The last one, which may be empty, ends the file.
+
+        A range without a header is free only if it is all zeros. Otherwise a repair may still find records in it.
+        """
+        runs = [(superblock.SIZE, superblock.SIZE)]
+        for number, start, size, _ in ranges:
+            end = start + size + -size % UNIT
+            if number == FREE or (number == UNKNOWN and disk.is_zeros(fd, start, end)):
+                runs[-1] = runs[-1][0], end
+            else:
+                runs.append((end, end))
+        return runs
+
+    def _write_placeholder(self, fd: int, number: int, start: int, end: int) -> None:
+        assert self._store_id is not None, "only a known store is written"
+        header = Header(self._store_id, number, end - start + (start - end) % UNIT, 0, 0, 0, 0)
+        disk.write(fd, [header.encode(VACANT).ljust(HEADER_SIZE, b"\0")], start, HEADER_SIZE)
+
+    def remove(self, numbers: Collection[int]) -> set[int]:
+        file, pinned = self.root.verified(), set[int]()
+        ranges = [one for one in self._ranges() if one.number in numbers]
+        if not ranges:
+            return pinned
+        self.changes[0] += 1
+        with disk.translated(f"cannot free space in {self._path}"):
+            for number, start, size, _ in ranges:
+                try:
+                    is_hole = size > UNIT and disk.punch_hole(file.fd, start + UNIT, start + size)
+                    disk.fill_with_zeros(file.fd, start + HEADER_SIZE, start + (UNIT if is_hole else size))
+                except BlockingIOError:
+                    pinned.add(number)
             disk.flush(file.fd)
+            for number, start, size, _ in ranges:
+                if number not in pinned:
+                    self._write_placeholder(file.fd, FREE, start, start + size)
+        self.changes[0] += 1
+        return pinned
 
-    def empty(self, number: int) -> bool:
-        file = self.root.verified()
-        extent = self._found.get(number) or {one.number: one for one in self.extents() if one.header}.get(number)
-        return extent is None or disk.punch_hole(file.fd, extent.start + UNIT, extent.start + extent.size)
+    def used_bytes(self) -> int:
+        """Free ranges count if they are not holes."""
+        return max(self._taken_bytes(self._ranges()), disk.used_bytes(self.root.current_path()))
 
-    def remove(self, number: int) -> None:
-        """Only free its space, if possible: a range in the middle of a file stays."""
-        with contextlib.suppress(BlockingIOError):
-            self.empty(number)
+    @staticmethod
+    def _taken_bytes(ranges: Sequence[Extent]) -> int:
+        return superblock.SIZE + sum(one.size for one in ranges if one.number != FREE)
 
-    def remove_before(self, number: int) -> None:
-        """Do nothing, as `remove`: the cleaner has emptied these segments."""
+    def fit(self, least: int, most: int, room: int) -> int:
+        """A smaller segment is better than a longer file. Holes count as used if the file must be extended."""
+        file, ranges, used = self.root.file(), self._ranges(), self.used_bytes()
+        *runs, (last, length) = self._free_runs(file.fd, ranges)
+        longest = max(end - start for start, end in [*runs, (last, length)])
+        reused = min(most, longest, room + used - self._taken_bytes(ranges))
+        size = reused if reused >= least else min(most, room + min(0, used - length) + length - last)
+        return size - size % UNIT if size >= least else 0

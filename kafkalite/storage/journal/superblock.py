@@ -5,7 +5,7 @@ with the higher generation wins, so after a torn write the other slot is used. B
 
     at    size  field
        0     8  magic             b"kafkalit"
-       8     2  format version    1; a newer one is refused
+       8     2  format version    2; any other is refused
       10     1  state             1 open, 2 sealed (closed cleanly), 3 failed (a failed flush could not be rewritten)
       11     5  zero
       16     8  generation        raised with each write; the slot is generation mod 2
@@ -40,7 +40,7 @@ from kafkalite.formats.records.checksum import hash64
 from kafkalite.system import disk
 
 MAGIC: Final = b"kafkalit"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
 SLOT_SIZE: Final = 4096
 SIZE: Final = 2 * SLOT_SIZE
 _LAYOUT: Final = Struct(">8sHB5xQ16s16sQQQQIIQQQQQQQQ")
@@ -90,16 +90,15 @@ def encode(superblock: Superblock) -> bytes:
 
 
 def decode(slot: bytes, name: str = "the store") -> Superblock | None:
-    """Return a slot's superblock; None if it fails its check. Raises `StoreVersionError` for a newer format."""
+    """Return a slot's superblock; None if it fails its check. Raises `StoreVersionError` for another format."""
     if len(slot) != SLOT_SIZE or _CHECKSUM.unpack_from(slot, _CHECKED)[0] != hash64(slot[:_CHECKED]):
         return None
     magic, version, state, *rest = _LAYOUT.unpack_from(slot)
     if magic != MAGIC:
         return None
-    if version > FORMAT_VERSION:
-        raise StoreVersionError(
-            f"{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
-        )
+    if version != FORMAT_VERSION:
+        fix = "upgrade kafkalite" if version > FORMAT_VERSION else "export it with the prerelease that wrote it"
+        raise StoreVersionError(f"{name} has format {version}, but this version supports {FORMAT_VERSION}: {fix}")
     if state not in STATES:
         return None
     return Superblock(SuperblockState(state), *rest)

@@ -16,6 +16,7 @@ import contextlib
 import subprocess
 import sys
 import tempfile
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import groupby, islice
@@ -37,10 +38,10 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import BATCH, END, Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
-from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import is_trusted
-from kafkalite.storage.recovery import Derivation, JournalEnd, JournalScan, SegmentPath
+from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
 from kafkalite.storage.repair.salvage import Lost, Owners, Salvage
 from kafkalite.system import disk
@@ -217,15 +218,11 @@ class _Reading:
         self._derivation = Derivation(derived)
         self._report = report
         self._progress = progress
-        self._headers: list[Header] = []
+        self.headers: list[Header] = []
         self._unreadable: list[_UnreadableBatch] = []
         self._empty: list[tuple[int, int, int]] = []
         self._done = self._reported = self._total = 0
         self.end = JournalEnd(0, 0)
-        self.removed: set[int] = set()
-        """Segments of the path whose frames were removed."""
-        self.first = 0
-        """The first segment of the path."""
 
     @property
     def ends(self) -> Mapping[int, int]:
@@ -234,15 +231,13 @@ class _Reading:
 
     def read(self, path: SegmentPath, end: JournalEnd | None) -> None:
         """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
-        starts = [segment.byte_of(header.predecessor) for header in path.headers[1:]]
+        starts = [segment.byte_of(header.previous.position) for header in path.headers[1:]]
         self._total = sum(starts) + (segment.byte_of(end.position) if end else path.headers[-1].size)
         scan = JournalScan(self._journal, path, end)
         for found in scan.frames():
             self._add(found)
-        self._headers += [header for header, _ in scan.entered]
-        self.removed = {header.number for header in scan.removed}
-        self.first = path.headers[0].number
-        self._report.segments = len(self._headers)
+        self.headers += [header for header, _ in scan.entered]
+        self._report.segments = len(self.headers)
         self.end = scan.end
         self._report_progress(self._total)
 
@@ -258,7 +253,7 @@ class _Reading:
                     header = self._journal.header(segment.number_of(self.end.position) + 1)
                     if (header.predecessor, header.predecessor_chain) != self.end:
                         raise CorruptRecordError(f"segment {header.number} does not follow {self.end.position:#x}")
-                    self._headers.append(header)
+                    self.headers.append(header)
                     self._report.segments += 1
                     self.end = JournalEnd(header.start, header.checksum)
                     break
@@ -289,7 +284,7 @@ class _Reading:
 
     def finish(self) -> None:
         """Once the tables are complete, compute the totals and report the problems."""
-        self._derivation.finish(self._headers)
+        self._derivation.finish(self.headers)
         report = self._report
         with self._derived.reading, self._derived.snapshot() as transaction:
             report.topics, owners = _topics(transaction)
@@ -397,8 +392,9 @@ class _Comparison:
 
     def _is_segment(self, row: Row) -> bool:
         """Return whether a segment still exists: a killed cleaner may have left the row of a freed one."""
-        number = int.from_bytes(row[0][1:], "big")
-        return number >= self._reading.first and number not in self._reading.removed
+        number, headers = int.from_bytes(row[0][1:], "big"), self._reading.headers
+        following = bisect_right(headers, number, key=lambda header: header.number)
+        return not any(header.skips(number) for header in headers[following : following + 1])
 
     def _batches(self, end: JournalEnd) -> Iterator[Row]:
         """Yield the rows of batches, without those that were appended since."""

@@ -22,9 +22,8 @@ from kafkalite.formats.records.envelope import PREFIX_SIZE
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
-from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.system import disk
 
 FIRST_GENERATION: Final = 2
@@ -145,25 +144,20 @@ def _files(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
 
 
 def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[FoundSegment]:
-    """Yield the segments of a single file, and the ranges between them."""
-    end, at, number = disk.path_size(file), superblock.SIZE, 0
-    gap = at
-    fd = disk.open_file(file, write=False)
-    try:
-        while at < end:
-            header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, at), store_id)
-            if header is None:
-                at += segment.UNIT
-                continue
-            if gap < at:
-                yield from _headless(file, gap, at, [number + 1, *hints])
-            number = header.number
-            yield FoundSegment(number, file, at, min(header.size, end - at), header.size, header)
-            at = gap = at + header.size
-    finally:
-        disk.close(fd)
-    if gap < end:
-        yield from _headless(file, gap, end, [number + 1, *hints])
+    """Yield the segments of a single file, and those in ranges without a valid header."""
+    opened = disk.OpenFile(disk.open_file(file, write=False))
+    end, ranges = disk.file_size(opened.fd), list(segment.walk(opened.fd, store_id))
+    headers = [one.header for one in ranges if one.header]
+    numbers = {header.number for header in headers}
+    missing = {segment.number_of(header.previous.position) for header in headers} - numbers - {0}
+    likely = [*sorted(missing), max(numbers, default=0) + 1, *hints]
+    for number, start, size, header in ranges:
+        if header:
+            yield FoundSegment(number, file, start, min(size, end - start), size, header)
+        elif number != segment.FREE:
+            found = list(_headless(file, start, start + size, likely if number == segment.UNKNOWN else [number]))
+            likely.sort(key=lambda one: one in {piece.number for piece in found})
+            yield from (piece for piece in found if piece.number not in numbers)
 
 
 def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterator[FoundSegment]:
@@ -179,7 +173,7 @@ def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterato
             low = anchors[-1][1] + segment.UNIT if anchors else 0
             anchor = _anchor(data, at, low, hints)
             tries -= anchor is None
-            if anchor and (not anchors or anchor[0] > anchors[-1][0]):
+            if anchor and anchor[0] not in dict(anchors):
                 anchors.append(anchor)
         else:
             at = at + frame.padded_size(found.length) - 1
@@ -216,35 +210,21 @@ def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -
 
 def find_segment_path(
     known: dict[int, FoundSegment], sealed_at: JournalEnd | None
-) -> tuple[list[PathSegment], list[int], set[int]]:
-    """Return the path, oldest first; the numbers of its missing segments; and the numbers of those whose frames the
-    cleaner removed.
-    """
+) -> tuple[list[PathSegment], list[int]]:
+    """Return the path, oldest first, and the numbers of its missing segments."""
     numbers, missing = _candidates(known, sealed_at)
     path: list[PathSegment] = []
-    removed: set[int] = set()
     bound = sealed_at
     while numbers:
         number = numbers.pop()
         piece = known[number]
-        mark = _mark(piece, bound)
-        if mark:
-            removed.add(number)
-            assert piece.header is not None, "a mark is of a header"
-            if mark == segment.FIRST or not piece.header.predecessor:
-                break
-            bound = JournalEnd(piece.header.predecessor, piece.header.predecessor_chain)
-            _skip_to(numbers, bound, known, missing)
-            continue
         path.append(PathSegment(piece, bound if bound and segment.number_of(bound.position) == number else None))
-        bound = None
-        if piece.header is None:
-            continue
-        if not piece.header.predecessor:
-            break
-        bound = JournalEnd(piece.header.predecessor, piece.header.predecessor_chain)
-        _skip_to(numbers, bound, known, missing)
-    return path[::-1], missing, removed
+        bound = piece.header and piece.header.previous
+        if bound is not None:
+            if not bound.position:
+                break
+            _skip_to(numbers, bound, known, missing)
+    return path[::-1], missing
 
 
 def _skip_to(numbers: list[int], bound: JournalEnd, known: dict[int, FoundSegment], missing: list[int]) -> None:
@@ -254,16 +234,6 @@ def _skip_to(numbers: list[int], bound: JournalEnd, known: dict[int, FoundSegmen
         numbers.pop()
     if wanted not in known:
         missing.append(wanted)
-
-
-def _mark(piece: FoundSegment, bound: JournalEnd | None) -> segment.Mark:
-    """Return the mark of a segment that ended at `bound`: whether its frames were removed."""
-    if piece.header is not None and bound and segment.number_of(bound.position) == piece.number:
-        found = _read(piece.file, piece.start + segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT)
-        for kind in (segment.REMOVED, segment.FIRST):
-            if found == segment.mark_of(piece.header, kind, *bound):
-                return kind
-    return segment.IN_USE
 
 
 def _candidates(known: dict[int, FoundSegment], sealed_at: JournalEnd | None) -> tuple[list[int], list[int]]:
@@ -282,7 +252,7 @@ def is_empty(piece: FoundSegment) -> bool:
 
 def _is_orphan(known: dict[int, FoundSegment], newest: FoundSegment) -> bool:
     """Return whether the end that a header names was overwritten: then its roll was never committed."""
-    if newest.header is None or not newest.header.predecessor:
+    if newest.header is None or newest.header.link or not newest.header.predecessor:
         return False
     end, chain = newest.header.predecessor, newest.header.predecessor_chain
     before = known.get(segment.number_of(end))

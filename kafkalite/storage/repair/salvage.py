@@ -62,8 +62,8 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.storage.repair.damaged_files import (
     PathSegment,
     damaged_slots,
@@ -192,11 +192,13 @@ class Salvage:
         sealed_at = JournalEnd(found.tail, found.tail_chain) if found and found.state is SuperblockState.SEALED else end
         hints = [found.era_segment, segment.number_of(found.tail)] if found else []
         self.known = {piece.number: piece for piece in reversed(find_segments(place, self.store_id, hints))}
-        self.path, self.missing, removed = find_segment_path(self.known, sealed_at)
+        self.path, self.missing = find_segment_path(self.known, sealed_at)
         self._slots = damaged_slots(place)
         self.problems: list[str] = [why] if why else []
-        numbers = removed | {stretch.piece.number for stretch in self.path}
-        if found and found.era_segment not in numbers and not (removed and found.era_segment < min(numbers)):
+        if found and not any(
+            piece.number == found.era_segment or (piece.header and piece.header.skips(found.era_segment))
+            for piece, _ in self.path
+        ):
             self.problems.append(f"segment {found.era_segment}, with which the journal's era began, is missing")
         self.damages: list[Damage] = [Damage(number, 0, 0, "the segment is missing") for number in self.missing]
         self.lost: list[Lost] = []

@@ -30,8 +30,8 @@ from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
-from kafkalite.storage.journal.segment import Header
-from kafkalite.storage.recovery import JournalEnd, sealed
+from kafkalite.storage.journal.segment import Header, JournalEnd
+from kafkalite.storage.recovery import sealed
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -174,7 +174,6 @@ class FollowerJournal:
         is_next = header.number == segment.number_of(now.tail) + 1
         if not is_next or now.spare_size < header.size:
             self._journal.segments.prepare(header.number, header.size, zeros=True)
-        self._journal.forget(header.number)
         self._journal.begin_segment(header)
         self._journal.flush(header.start, header.start)
         self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
@@ -210,10 +209,8 @@ class FollowerJournal:
         number = segment.number_of(self.published.position) + 1
         if number > last:
             self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, number, 0)
-        for extent in reversed(self._journal.segments.extents()):  # so that there is never a gap
-            if extent.number > last:
-                self._journal.forget(extent.number)
-                self._journal.segments.remove(extent.number)
+        later = [extent.number for extent in self._journal.segments.extents() if extent.number > last]
+        self._journal.remove(later[::-1])  # so that there is never a gap
         disk.flush_directory(self._engine.current_location().directory)
 
     # The index

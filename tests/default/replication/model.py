@@ -21,7 +21,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kafkalite.replication.in_sync import FollowerProgress, InSync, after_takeover
-from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.journal.segment import JournalEnd
 
 MIN_IN_SYNC = 2
 MAX_MACHINES = 5

@@ -44,7 +44,7 @@ from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.versions import own_versions
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage.journal import segment
-from kafkalite.storage.recovery import JournalEnd
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.system import clock
 from tests.conftest import OpenStore

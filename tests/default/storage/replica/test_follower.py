@@ -21,8 +21,8 @@ from kafkalite.storage.cleaner.segment_space import _relocate
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import new_replica_id
-from kafkalite.storage.recovery import JournalEnd
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
