@@ -80,7 +80,7 @@ class Setting(NamedTuple):
         value = self._convert(value)
         if self.type in (int, float):
             least, greatest = self.valid
-            if not least <= value <= greatest:
+            if not least <= value <= greatest and not value == self.default == -1:
                 raise ConfigError(f"{self.name}={value!r} is out of range: use {least} to {greatest}")
         elif self.valid and value not in self.valid and not (self.pattern and re.fullmatch(self.pattern, value)):
             choices = ", ".join(map(repr, self.valid))
@@ -139,6 +139,9 @@ _ROWS: Final = (
             "How often an `interval` store is flushed."),
     Setting("store", "segment_bytes", int, 64 * MIB, (512 * KIB, GIB),
             "Maximum size of a journal segment; the first ones are smaller. A larger commit gets its own segment."),
+    Setting("store", "max_store_bytes", int, -1, (8 * MIB, INT64_MAX),
+            "Maximum disk space of all the store's files; -1 is no limit. If cleaning frees too little, appends raise "
+            "`StoreFullError`. It never removes a record that retention would keep."),
     Setting("store", "max_commit_bytes", int, GIB, (MIB, GIB),
             "Maximum size of one atomic commit."),
     Setting("store", "log_retention_check_interval_ms", int, 300_000, (1, INT64_MAX),
@@ -399,6 +402,7 @@ class StoreSettings(TypedDict, total=False):
 
     flush_interval_ms: int
     segment_bytes: int
+    max_store_bytes: int
     max_commit_bytes: int
     log_retention_check_interval_ms: int
     producer_id_expiration_ms: int

@@ -37,8 +37,8 @@ from kafkalite import config
 from kafkalite.common.operation import Append, Operation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
+from kafkalite.formats.records.envelope import CONTROL, SealedBatch
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
-from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import index, key_index, ledger, secondary
@@ -50,6 +50,7 @@ from kafkalite.storage.journal.segment import BYTE_MASK
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.replica.leadership import Leadership
 from kafkalite.storage.snapshot import Change, WritableSnapshot
+from kafkalite.storage.space import Priority, least_segment
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
@@ -103,12 +104,33 @@ class Relocation(InternalWrite):
         self.copies = copies
 
 
-class NeedsSegment(Exception):  # noqa: N818  (a signal between append and prepare, not an error)
-    """The next operation needs a new segment, and none large enough is prepared; nothing was appended."""
+class Rewrite(InternalWrite):
+    """The cleaner's records of an internal log, which let it free segments. With `rolls`, they begin a new segment."""
 
-    def __init__(self, needed: int) -> None:
+    __slots__ = ("rolls",)
+
+    def __init__(self, decide: Decide, *, rolls: bool = False) -> None:
+        super().__init__(decide=decide)
+        self.rolls = rolls
+
+
+class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare, not an error)
+    """The next operation needs a segment for `needed` bytes, or with 0 room in a full store. Nothing was appended."""
+
+    def __init__(self, needed: int, priority: Priority) -> None:
         super().__init__(needed)
         self.needed = needed
+        self.priority = priority
+
+
+def _priority(operation: Operation) -> Priority:
+    """Return which space an operation may use."""
+    if isinstance(operation, Rewrite) or all(one.log_id == CATALOG_LOG for one in operation.appends):
+        return Priority.FREEING
+    has_records = any(
+        one.due_ms or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in operation.appends
+    )
+    return Priority.APPEND if has_records and operation.is_limited else Priority.BOOKKEEPING
 
 
 class _Group:
@@ -167,11 +189,11 @@ class Committer:
 
     def __init__(self, environment: index.Index, journal: Journal, locks: Locks, page: SharedPage) -> None:
         self._index = environment
-        self._begin = environment.begin
         self._journal = journal
         self._write = locks.write
         self._page = page
         self._flush_count = page.flush_count
+        self._is_full = page.is_full
         self._queue: deque[Operation] = deque()
         self._group = _Group()
         self._next = NEVER
@@ -190,7 +212,7 @@ class Committer:
     def submit(self, operations: Sequence[Operation], timeout: float | None) -> None:
         """Return when each operation was appended, or failed (`Operation.error`). The last one must not be done yet.
 
-        Raises errors that prevent all of them from being attempted: `NeedsSegment`, `StoreBusyError`, `StoreFullError`,
+        Raises errors that prevent all of them from being attempted: `NeedsSpace`, `StoreBusyError`, `StoreFullError`,
         `StoreFailedError`. After an interrupt it returns only when it is known which operations were appended
         (`Operation.is_done`).
         """
@@ -270,7 +292,7 @@ class Committer:
                 self.leadership.check()
             try:
                 # A write transaction: committed at the block's end, aborted by an exception.
-                with self._begin(None, None, True) as transaction:
+                with self._index.begin(None, None, True) as transaction:
                     number = transaction.id()
                     if number != self._next or len(self._ends) >= CACHED_LOGS:
                         self._refresh(transaction)
@@ -350,6 +372,9 @@ class Committer:
             self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
             self.publishes_at_once = self.settings["durability"] != "commit"
             self._settings_epoch = positions.catalog
+            if (bound := max(0, self.settings["max_store_bytes"])) != self._index.bound:
+                self._index.bound = bound
+                raise lmdb.MapResizedError("the map may be larger than the bound allows")
         self._group.begin(positions)
 
     def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
@@ -369,6 +394,12 @@ class Committer:
                     operation.appends = operation.decide(snapshot)
                     if isinstance(operation, Relocation):
                         add = self._add_copies
+                    elif isinstance(operation, Rewrite) and operation.rolls:
+                        self._roll(group, segment.UNIT, operation)
+                if self._is_full[0] and (priority := _priority(operation)) < self._is_full[0]:
+                    if count:
+                        return count
+                    raise NeedsSpace(0, priority)
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
                     size += frame.MAX_OVERHEAD + len(append.batch.payload)
@@ -391,7 +422,7 @@ class Committer:
         return len(operations)
 
     def _roll(self, group: _Group, needed: int, operation: Operation) -> None:
-        """Continue in the prepared segment; raises `NeedsSegment` if there is none, or it is too small.
+        """Continue in the prepared segment; raises `NeedsSpace` if there is none, or it is too small.
 
         `max_commit_bytes` applies if the operation `is_limited`.
         """
@@ -401,17 +432,17 @@ class Committer:
                 f"a commit of {needed} bytes exceeds the store's max_commit_bytes={most}: split it"
             )
         if group.spare_size < segment.HEADER_SIZE + needed:
-            raise NeedsSegment(needed)
+            raise NeedsSpace(needed, _priority(operation))
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.reserve([size, segment.next_size(0, needed, 0)] if operation.decide else [size])
+            size = self.leadership.reserve([size, least_segment(needed)] if _priority(operation) else [size])
         try:
             end, chain = frame.encode_end(group.durable, group.chain, group.tail)
             self._journal.write(group.tail, [end], len(end))
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
         except FileNotFoundError:  # the prepared segment was deleted or damaged: ask for a larger one instead
-            raise NeedsSegment(group.spare_size) from None
+            raise NeedsSpace(group.spare_size, _priority(operation)) from None
         except OSError as error:
             raise _append_failed(error) from error
         group.start = group.position = header.start

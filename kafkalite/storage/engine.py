@@ -36,8 +36,8 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.log import FailureGuard, log
-from kafkalite.storage import catalog, opening
-from kafkalite.storage.commit import Committer, Decide, NeedsSegment
+from kafkalite.storage import catalog, opening, space
+from kafkalite.storage.commit import Committer, Decide, NeedsSpace
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Positions
@@ -47,6 +47,7 @@ from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.replica.leadership import NotLeader
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.space import Priority, Space
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
@@ -60,6 +61,7 @@ Args = TypeVarTuple("Args")
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
+MIN_UNUSED_INDEX_BYTES: Final = config.MIB
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
@@ -79,7 +81,9 @@ class Hooks:
         self.on_reopen: Callable[[], object] = bool
         """A forked child has opened the store again."""
         self.on_new_segment: Callable[[], object] = bool
-        """The next segment has been prepared."""
+        """The next segment has been prepared, or there is no room for it."""
+        self.on_full: Callable[[bool, float], object] = lambda *_: None
+        """An append needs room: clean in this thread, thoroughly or not, after waiting at most this many seconds."""
         self.on_delayed_change: Callable[[], object] = bool
         """A process has scheduled a record before all others of its topic. It must take no lock."""
         self.before_close: Callable[[], object] = bool
@@ -123,6 +127,7 @@ class Engine:
         lifecycle.register_lock(self._taking_checkpoint)
         self._is_ready = not opened.is_read_only
         if not opened.is_read_only:
+            self.space = Space(self.current_location, self.settings, self.journal.segments, self.index, opened.page)
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
                 self.index, self.journal, self.locks, opened.page,
@@ -174,7 +179,7 @@ class Engine:
             if not operations[-1].is_done:
                 try:
                     committer.submit(operations, timeout)
-                except (NeedsSegment, StoreFailedError) as error:
+                except (NeedsSpace, StoreFailedError) as error:
                     self._submit_again(operations, error, Deadline(timeout))
             if committer.publishes_at_once or not waits:
                 self._needs_flush = True
@@ -222,24 +227,18 @@ class Engine:
             raise StorePermissionError(f"{self.place.path} was opened read-only: this user may not write to its files")
 
     def _submit_again(self, operations: Sequence[Operation], error: Exception, deadline: Deadline) -> None:
-        """Prepare a missing segment, or repair an earlier failed flush; then submit the operations again."""
+        """Make room, or repair an earlier failed flush; then submit the operations again."""
         has_retried = False
         while True:
-            if isinstance(error, NeedsSegment):
-                try:
-                    self._prepare(error.needed, deadline)
-                except StoreFullError as full:
-                    if operations[0].decide is None:
-                        raise
-                    disk.release_files(full)  # it becomes the context of the next error
-                    self._prepare(error.needed, deadline, smallest=True)  # this operation may free space
+            if isinstance(error, NeedsSpace):
+                self._make_room(error.needed, error.priority, deadline)
             elif has_retried or not self._retry_failed_flush(deadline):
                 raise error
             else:
                 has_retried = True
             try:
                 return self.committer.submit(operations, deadline.timeout())
-            except (NeedsSegment, StoreFailedError) as again:
+            except (NeedsSpace, StoreFailedError) as again:
                 error = again
 
     def _retry_failed_flush(self, deadline: Deadline) -> bool:
@@ -351,7 +350,13 @@ class Engine:
 
     def reserve(self, size: int) -> None:
         """Prepare the next segment with at least this size, for a leader. Raises `StoreFullError`."""
-        self._prepare(size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT), smallest=True)
+        needed, deadline = size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT)
+        try:
+            self._make_room(needed, Priority.APPEND, deadline, patience=0)
+        except StoreFullError:
+            if size > segment.FIRST_SIZE:  # an election or a deletion asks for no more
+                raise
+            self._prepare(needed, deadline, Priority.FREEING)
 
     def last_transaction(self) -> int:
         """Return the number of the index's last write transaction, in any process."""
@@ -403,6 +408,8 @@ class Engine:
                 self._checkpoints.after(0, self._task(Engine._take_checkpoint))
         except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
+            if isinstance(error, StoreFullError):
+                self.hooks.on_new_segment()
             if not isinstance(error, (KafkaliteError, OSError)):
                 raise
         else:
@@ -419,42 +426,117 @@ class Engine:
                     checkpoint.take(
                         self.index,
                         self.current_location(),
+                        self._room_for_checkpoint(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                     )
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))
 
-    def _prepare(self, needed: int, deadline: Deadline, *, smallest: bool = False) -> None:
+    @contextlib.contextmanager
+    def _room_for_checkpoint(self) -> Iterator[None]:
+        if not self.locks.write.holding(DEFAULT_TIMEOUT, self.space.claim_checkpoint):
+            raise StoreFullError("there is not enough room for one")
+        try:
+            yield
+        finally:
+            self.space.end_claim(space.CHECKPOINT)
+
+    def _make_room(self, needed: int, priority: Priority, deadline: Deadline, patience: float | None = None) -> None:
+        """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
+
+        Before new records are refused, all that can free space is tried, the cheapest first. `patience` limits the
+        seconds to wait for a cleaning in progress. Raises `StoreFullError`.
+        """
+
+        def clean(is_thorough: bool) -> None:
+            self.hooks.on_full(is_thorough, min(deadline.left(), DEFAULT_TIMEOUT) if patience is None else patience)
+
+        remedies: list[Callable[[], None]] = [
+            partial(clean, False),
+            self._drop_large_spare,
+            self._shrink_index,
+            partial(clean, True),
+        ]
+        for remedy in [*remedies, self._shrink_index, None] if priority is Priority.APPEND else [None]:
+            try:
+                if needed:
+                    return self._prepare(needed, deadline, priority)
+                return self.locks.spare.holding(deadline.timeout(), self._admit, priority, deadline)
+            except StoreFullError as full:
+                if remedy is None:
+                    raise
+                disk.release_files(full)
+            with contextlib.suppress(StoreFullError, StoreBusyError):
+                remedy()
+        raise AssertionError("the last attempt returns or raises")
+
+    def _admit(self, priority: Priority, deadline: Deadline) -> None:
+        self.check_open()
+        self.space.end_claim(space.SEGMENT)  # of a process that was killed
+        self.locks.write.holding(deadline.timeout(), self.space.admit, priority)
+
+    def _drop_large_spare(self) -> None:
+        """Remove a prepared segment that was sized for more room than there is now."""
+
+        def drop() -> None:
+            now = self.index.positions()
+            number, write = segment.number_of(now.tail) + 1, self.locks.write
+            if now.spare_size > self.space.segment_limit() and write.holding(
+                DEFAULT_TIMEOUT, self.announce_spare, number, 0
+            ):
+                self.journal.remove([number])
+
+        if not self.is_following:  # a follower may have begun it already
+            self.locks.spare.holding(DEFAULT_TIMEOUT, drop)
+
+    def _shrink_index(self) -> None:
+        """Give back the space that the index needed in the past: LMDB never shrinks its file."""
+        unused, length = self.index.unused_bytes(), self.index.map.length()
+        if unused >= max(MIN_UNUSED_INDEX_BYTES, length // 3) and length - unused < self.space.room(Priority.FREEING):
+            with _registry():  # neither a fork nor the last close comes in between
+                self.check_open()
+                self._opened = self.locks.recover.holding(DEFAULT_TIMEOUT, self._replace_index)
+
+    def _replace_index(self) -> opening.Opened:
+        self.space.release(self.index.map.length() - self.index.unused_bytes())
+        return opening.shrink_index(self.current_location(), self._opened, self._pause_writers)
+
+    def _prepare(self, needed: int, deadline: Deadline, priority: Priority = Priority.APPEND) -> None:
         """Make sure that the next segment is prepared, with room for `needed` bytes; raises `StoreFullError`."""
-        self.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, smallest)
+        self.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, priority)
         self.committer.wants_segment = False
 
-    def _prepare_next(self, needed: int, deadline: Deadline, smallest: bool) -> None:
+    def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> None:
         self.check_open()  # the engine may have been closed before the lock was free
         write = self.locks.write
         # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
         positions = write.holding(deadline.timeout(), self.index.positions)
-        wanted = segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE
-        if positions.spare_size >= max(wanted, 1):
+        if positions.spare_size >= segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE:
             return
-        settings = self.settings() if self.replica.id else self.committer.settings  # a follower makes no commits
-        before = 0 if smallest else positions.segment_size
-        size = segment.next_size(before, needed + FRAME_HEADER_SIZE, settings["segment_bytes"])
         number = segment.number_of(positions.tail) + 1
-        if self.replica.id:
-            self._check_room(number, size)
         if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
-        self.journal.segments.prepare(number, size, zeros=settings["durability"] != "none")
+        least = space.least_segment(needed + FRAME_HEADER_SIZE)
+        most = least if self.is_following and needed else 2 * positions.segment_size  # the leader chooses the size
+        try:
+            size = self.prepare_segment(number, least, most, priority)
+        except StoreFullError as full:  # perhaps by a quota, or the maximum size of a file
+            disk.release_files(full)
+            size = self.prepare_segment(number, least, least, priority)
         write.holding(deadline.timeout(), self.announce_spare, number, size)
         self.hooks.on_new_segment()
 
-    def _check_room(self, number: int, size: int) -> None:
-        """Raise `StoreFullError` before a replica fills its disk: an election and a deletion each need a segment."""
-        path = self.current_location().path
-        free = disk.free_bytes(path) + disk.path_size(path / segment.file_name(number))
-        if free < size + (3 * segment.FIRST_SIZE if size > segment.FIRST_SIZE else 0):
-            raise StoreFullError(f"{path} has no room for a segment of {size} bytes: free space, then try again")
+    def prepare_segment(self, number: int, least: int, most: int, priority: Priority) -> int:
+        """Under SPARE: prepare a segment, as large as there is room for; return its size. Raises `StoreFullError`."""
+        self.journal.remove([number])
+        size = self.locks.write.holding(DEFAULT_TIMEOUT, self.space.claim_segment, least, most, priority)
+        try:
+            self.journal.segments.prepare(
+                number, size, zeros=self.is_following or self.settings()["durability"] != "none"
+            )
+        finally:
+            self.space.end_claim(space.SEGMENT)
+        return size
 
     def announce_spare(self, number: int, size: int) -> bool:
         """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""

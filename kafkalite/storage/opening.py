@@ -41,7 +41,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import hash_parts
 from kafkalite.log import log
-from kafkalite.storage import catalog, recovery
+from kafkalite.storage import catalog, recovery, space
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
@@ -170,13 +170,16 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
                 raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
             found = _create(place, fd, settings)
             place.correct_access(access)
-        for derived in (place.index, place.index_lock, place.checkpoint):
+        for derived in (place.index, place.index_lock, place.checkpoint, place.reserve):
             if permissions.is_foreign(derived, access):  # only its owner could correct it
                 with contextlib.suppress(StorePermissionError):
                     disk.unlink(derived)
         is_known = is_trusted(place, fd, found)
+        space.release_for_opening(place, needs_rebuild=not is_known)
         page = _new_page(place, is_same_boot=is_known and found.state is not SuperblockState.SEALED)
         locks.attach(page)
+        page.is_full[0] = space.Priority.FREEING if space.is_reserve_in_use(place) else 0
+        page.claims[space.SEGMENT] = page.claims[space.CHECKPOINT] = 0
         opened = _reopen(place, fd, found if is_known else _rebuild(place, fd, found))
         environment = Index(place.index)
         environment.env.reader_check()
@@ -340,6 +343,7 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     _check_is_empty(place, fd)
     _remove_index(place)
     disk.unlink(place.checkpoint)
+    disk.unlink(place.reserve)
     store_id = disk.random_bytes(16)
     segments = place.segments(store_id)
     if place.is_directory:
@@ -664,6 +668,25 @@ def _seal(place: Place, opened: Opened) -> bool:
         ),
     )
     return has_index
+
+
+def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], AbstractContextManager[object]]) -> Opened:
+    """Replace the index by a copy without free pages, unless another process has the store open. Under RECOVER.
+
+    After a kill, the superblock may name the old index. Then the next process rebuilds it.
+    """
+    try:
+        if not opened.locks.open.try_exclusive():
+            return opened
+        with pause_writers():
+            now = superblock.read(opened.fd, str(place.path))
+            assert now is not None, "an open store has a superblock"
+            if now.state is SuperblockState.OPEN and opened.environment.shrink(place.index, place.new_index):
+                now = now._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))
+                superblock.write(opened.fd, now._replace(generation=now.generation + 1))
+            return opened._replace(superblock=now)
+    finally:
+        opened.locks.open.share()
 
 
 def mark_failed(place: Place, fd: int) -> None:

@@ -120,7 +120,7 @@ def _files(place: Place) -> dict[str, list[Path]]:
     segments = sorted(place.path.glob("*.segment")) if place.is_directory else []
     return {
         "journal": [place.file, *segments],
-        "index": [place.index, place.index_lock, place.checkpoint],
+        "index": [place.index, place.index_lock, place.checkpoint, place.reserve],
         "run": sorted(place.run.glob("*")),
     }
 

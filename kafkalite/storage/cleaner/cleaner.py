@@ -52,9 +52,11 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits
-from kafkalite.storage.cleaner.segment_space import free_segments
+from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index import checkpoint, index, ledger
+from kafkalite.storage.journal.segment import FIRST_SIZE
+from kafkalite.storage.space import CHECKPOINT, Priority
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
 
@@ -108,6 +110,7 @@ class Cleaner:
         self._removed: dict[str, dict[int, int]] = {}
         """By topic and partition, the starts that retention has set since the offsets were last swept."""
         self._was_blocked = False
+        self._exhausted_at = 0
         self._paused_until = 0.0
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -156,6 +159,16 @@ class Cleaner:
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(RETRY_SECONDS)
 
+    def make_room(self, is_thorough: bool, timeout: float) -> None:
+        """Clean in this thread, because an append would be refused. Raises as `clean`.
+
+        A thorough cleaning also does what is usually not worth its cost. It is not repeated until the journal changes.
+        """
+        engine = self._engine()
+        if engine is not None and not (is_thorough and engine.positions().tail == self._exhausted_at):
+            self.clean(timeout, force=is_thorough, is_short=is_thorough)
+            self._exhausted_at = engine.positions().tail if is_thorough else self._exhausted_at
+
     def clean_now(self) -> None:
         """Clean in this thread, after a cleaning in progress. Errors are logged."""
         self._is_pending = True
@@ -194,12 +207,18 @@ class Cleaner:
     # The steps
 
     def clean(
-        self, timeout: float = DEFAULT_TIMEOUT, *, force: bool = False, progress: Progress | None = None
+        self,
+        timeout: float = DEFAULT_TIMEOUT,
+        *,
+        force: bool = False,
+        is_short: bool = False,
+        progress: Progress | None = None,
     ) -> CompactReport:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
-        With `force`, also compact logs with few new records. Raises `StoreBusyError` if another process cleans, or
-        reads the whole journal, until the timeout.
+        With `force`, also compact logs with few new records. If space `is_short`, also remove the checkpoint, and move
+        batches for a small gain. Raises `StoreBusyError` if another process cleans, or reads the whole journal, until
+        the timeout.
         """
         engine = self._engine()
         if engine is None:
@@ -212,13 +231,20 @@ class Cleaner:
                 for name, swept_ms in (ledger.memo(transaction, SWEPT) or {}).items():
                     self._swept[name] = max(swept_ms, self._swept.get(name, 0))
                 last_tail = index.cleaned(transaction, CATALOG_LOG).end
-            try:
-                if not engine.is_following:
-                    report = self._remove(engine, force, progress)
-            except StoreFullError:  # free what was removed so far, which may make room for the rest
-                self._free(engine)
-                raise
-            freed = self._free(engine)
+            if is_short:
+                checkpoint.remove(engine.current_location())
+                engine.space.end_claim(CHECKPOINT)
+            while not engine.is_following:  # a full store is compacted in parts, each into the space of the last
+                try:
+                    report = self._remove(engine, force, progress)._replace(freed_bytes=report.freed_bytes)
+                    break
+                except StoreFullError as full:
+                    room = engine.space.room(Priority.FREEING)
+                    freed = report.freed_bytes + self._free(engine, is_short=True)
+                    report = CompactReport(freed_bytes=freed, problems=[f"the cleaning is incomplete: {full}"])
+                    if engine.space.room(Priority.FREEING) < room + FIRST_SIZE:
+                        break
+            freed = report.freed_bytes + self._free(engine, is_short=is_short)
             self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
             self.cleaned_ms = started_ms
             if engine.positions().tail != last_tail:
@@ -240,9 +266,9 @@ class Cleaner:
         if is_due and sweep(engine, now_ms - period_ms) > SMALL_TABLE_ROWS:
             self._swept[name] = now_ms
 
-    def _free(self, engine: Engine) -> int:
+    def _free(self, engine: Engine, *, is_short: bool = False) -> int:
         """Free the rows and segments of removed records; return the freed bytes."""
-        space, path = free_segments(engine), engine.place.path
+        space, path = (squeeze_segments if is_short else free_segments)(engine), engine.place.path
         changed_logs.update(engine, finishes_sweeps=True)
         if space.blocked:
             self._defer(RETRY_SECONDS)
@@ -340,7 +366,9 @@ def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
 
 
 def _may_have_work(engine: Engine) -> bool:
-    """Return whether a log is due, or one with a retention or compaction may have changed."""
+    """Return whether space is short, a log is due, or one with a retention or compaction may have changed."""
+    if engine.space.room(Priority.APPEND) < FIRST_SIZE:
+        return True
     with engine.reading, engine.snapshot() as transaction:
         first, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
         changed = [key for key, _ in islice(index.rows(transaction, ledger.CHANGED), SMALL_TABLE_ROWS + 1)]

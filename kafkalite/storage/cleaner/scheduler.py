@@ -66,7 +66,12 @@ class CleanerScheduler:
         """
         self._expire_groups = expire_groups
         engine.hooks.on_reopen, engine.hooks.on_new_segment = self._start_timer, self._clean_for_space
+        engine.hooks.on_full = self._make_room
         self._start_timer()
+
+    def _make_room(self, is_thorough: bool, timeout: float) -> None:
+        if engine := self._engine():
+            self.cleaner(engine).make_room(is_thorough, timeout)
 
     def _clean_for_space(self) -> None:
         if engine := self._engine():

@@ -20,9 +20,10 @@ the segment with the newer record may be gone.
 """
 
 import contextlib
+from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice, pairwise
+from itertools import accumulate, islice, pairwise
 from typing import Final, NamedTuple
 
 import lmdb
@@ -34,7 +35,7 @@ from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, published
 from kafkalite.storage.cleaner.log_start import remove_before
-from kafkalite.storage.commit import Copy, Relocation
+from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
@@ -43,6 +44,7 @@ from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 
 ROWS_PER_STEP: Final = 500
@@ -52,6 +54,7 @@ BYTES_PER_COMMIT: Final = 256 * 1024
 """Bytes that one commit copies or rewrites."""
 NEGLIGIBLE_RATIO: Final = 1 / 16
 """A segment with a smaller live fraction is always worth moving."""
+SQUEEZED_LIVE_RATIO: Final = 0.85
 MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
 
@@ -112,9 +115,33 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
 # Segments
 
 
-def free_segments(engine: Engine) -> FreedSpace:
+def squeeze_segments(engine: Engine) -> FreedSpace:
+    """Like `free_segments`, when space is short, and again as long as that gains space."""
+    with contextlib.suppress(StoreFullError):
+        _end_large_segment(engine)
+    freed = 0
+    while True:
+        room = engine.space.room(Priority.FREEING)
+        space = free_segments(engine, is_short=True)
+        freed += space.freed
+        if not space.freed or engine.space.room(Priority.FREEING) <= room:
+            return space._replace(freed=freed)
+
+
+def _end_large_segment(engine: Engine) -> None:
+    """Begin a new segment if the last one was sized for more room than there is now, and can be freed."""
+    changed_logs.update(engine)
+    with engine.reading, engine.snapshot() as transaction:
+        now = index.read_positions(transaction)
+        live = int.from_bytes(index.get(transaction, ledger.key_of(ledger.LIVE, segment.number_of(now.tail))) or b"")
+    is_movable = live < min(now.segment_size // 2, engine.space.room(Priority.BOOKKEEPING) - segment.FIRST_SIZE)
+    if is_movable and now.segment_size > 2 * engine.space.segment_limit() and not engine.is_following:
+        engine.commit(Rewrite(_Chunk(CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
+
+
+def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     """Delete the rows of removed batches, and free the segments without live batches, after moving live batches out of
-    others.
+    others. If space `is_short`, a smaller gain is worth moving them, and a continuous backup keeps nothing.
     """
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
@@ -123,16 +150,19 @@ def free_segments(engine: Engine) -> FreedSpace:
         end = min(end, segment.number_of(engine.index.positions().published))
     changed_logs.update(engine)  # now all batches of the segments before `end` are counted
     with engine.reading, engine.snapshot() as transaction:
-        if index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
+        if not is_short and index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
             return FreedSpace()
-    usage = _usage(engine, end)
+    usage, is_complete = _usage(engine, end), True
     if not engine.is_following:
-        if moving := worth_moving(usage.sizes, usage.live, engine.settings()["cleaner_min_live_ratio"]):
-            _relocate(engine, moving)
+        ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
+        moving = worth_moving(usage.sizes, usage.live, ratio)
+        if moving:
+            is_complete = _relocate(engine, {number: usage.live[number] for number in moving})
             usage = _usage(engine, end)
-        rewritten = worth_rewriting(usage, {log_id: _state_size(engine, log_id) for log_id in usage.internal})
+        states = {log_id: _state_size(engine, log_id) for log_id in usage.internal}
+        rewritten = worth_rewriting(usage, states)
         for log_id in rewritten:
-            _rewrite(engine, log_id)
+            is_complete &= _rewrite(engine, log_id, states[log_id])
         if moving or rewritten:
             changed_logs.update(engine)
             usage = _usage(engine, end)
@@ -140,7 +170,9 @@ def free_segments(engine: Engine) -> FreedSpace:
     retained, space = set[int](), FreedSpace()
     if dead:
         sizes = {number: usage.sizes[number] for number in dead}
-        retained = upload_state.retained(engine.current_location(), engine.journal.store_id, sizes)
+        retained = upload_state.retained(
+            engine.current_location(), engine.journal.store_id, sizes, has_room=not is_short
+        )
     if dead := dead - retained:
         engine.flush()  # makes the copies durable
         space = _free(engine, {number: usage.sizes[number] for number in sorted(dead)}, retained)
@@ -149,7 +181,7 @@ def free_segments(engine: Engine) -> FreedSpace:
         if index.next_log(transaction, ledger.CHANGED, 0) is None:  # else the usage may be outdated already
             transaction.put(ledger.SETTLED, _state(engine, transaction, end))
 
-    if not retained and not space.blocked:
+    if is_complete and not retained and not space.blocked:
         with contextlib.suppress(StoreFullError):
             engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, settle)
     return space
@@ -190,7 +222,18 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 # Relocation
 
 
-def _relocate(engine: Engine, segments: Collection[int]) -> None:
+def _relocate(engine: Engine, live: Mapping[int, int]) -> bool:
+    """Move batches out of segments, given with their live bytes; return False if there is no room for all of them."""
+    numbers = sorted(live, key=live.__getitem__)
+    room = engine.space.room(Priority.BOOKKEEPING)
+    count = bisect_right([*accumulate(live[number] for number in numbers)], room)
+    with contextlib.suppress(StoreFullError):
+        _copy_live_batches(engine, numbers[:count])
+        return count == len(numbers)
+    return False
+
+
+def _copy_live_batches(engine: Engine, segments: Collection[int]) -> None:
     """Copy the live batches of segments to the journal's end."""
     group, size = list[Copy](), 0
     for log_id, row in (found for number in sorted(segments) for found in _live_batches(engine, number)):
@@ -243,7 +286,16 @@ def _state_size(engine: Engine, log_id: int) -> int:
     return sum(sizes)
 
 
-def _rewrite(engine: Engine, log_id: int) -> None:
+def _rewrite(engine: Engine, log_id: int, size: int) -> bool:
+    """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that."""
+    with contextlib.suppress(StoreFullError):
+        if size < max(BYTES_PER_COMMIT // 4, engine.space.room(Priority.BOOKKEEPING)):
+            _append_state(engine, log_id)
+            return True
+    return False
+
+
+def _append_state(engine: Engine, log_id: int) -> None:
     """Append the last record of each key of an internal log again, then raise the log's start to the first of these.
 
     Other processes may change keys meanwhile. Each commit appends the values that are current at that time, and later
@@ -254,7 +306,7 @@ def _rewrite(engine: Engine, log_id: int) -> None:
         next_key = b""
         while True:
             chunk = _Chunk(log_id, table, next_key)
-            engine.decide(chunk.decide, waits=False)
+            engine.commit(Rewrite(chunk.decide), waits=False)
             start = chunk.end if start is None else start
             if chunk.last is None:
                 break

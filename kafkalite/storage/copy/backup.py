@@ -225,6 +225,7 @@ def rename_into_place(staging: Place, place: Place) -> None:
                 place.index,
                 place.index_lock,
                 place.checkpoint,
+                place.reserve,
                 *place.upload_states(),
             ):  # of a deleted store
                 disk.unlink(left_over)

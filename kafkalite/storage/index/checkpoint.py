@@ -23,6 +23,7 @@ must not happen during an open transaction, so they also acquire `Index.copying`
 """
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -66,14 +67,15 @@ def is_due(environment: Index, place: Place) -> bool:
     return (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
 
 
-def take(environment: Index, place: Place, flush: Callable[[int], object]) -> None:
-    """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position.
+def take(environment: Index, place: Place, room: AbstractContextManager[None], flush: Callable[[int], object]) -> None:
+    """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position, and
+    `room` provides the disk space.
 
     Do not call this in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or
     cleans.
     """
     unfinished = place.run / place.checkpoint.name
-    with CleanerLock(place.file, shared=False, timeout=0):
+    with CleanerLock(place.file, shared=False, timeout=0), room:
         fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)
@@ -91,6 +93,13 @@ def take(environment: Index, place: Place, flush: Callable[[int], object]) -> No
             raise
         finally:
             disk.close(fd)
+
+
+def remove(place: Place) -> None:
+    """Free the space of the checkpoint, and of one that a killed process has left. Under CLEANER."""
+    for path in (place.checkpoint, place.run / place.checkpoint.name):
+        if path.exists():
+            disk.unlink(path)
 
 
 def restore(place: Place) -> bool:

@@ -59,12 +59,13 @@ import msgpack
 
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
-from kafkalite.storage.index.index_map import IndexMap
+from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 9
+READER_SECONDS: Final = 1.0
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
 MAX_HELD_BYTES: Final = 256 << 20
@@ -204,6 +205,11 @@ class Index:
         self._page: SharedPage | None = None
         self._last: Positions | None = None
         self._pages = 0
+        self.bound = 0
+        """The store's `max_store_bytes`, or 0. With one, the index grows only as far as `on_map_full` allows."""
+        self.on_map_full: Callable[[], int] = int
+        self.on_disk_full: Callable[[], bool] = bool
+        """Frees space for the index, and returns whether it could."""
 
     def close(self) -> None:
         """Close, once no transaction of this process is open; keep the journal's last positions."""
@@ -239,19 +245,79 @@ class Index:
         """Return LMDB's error as one of kafkalite's."""
         return StoreFailedError(self.map.failure) if self.map.failure else _translated(self.path, error)
 
-    def enlarge_or_raise(self, error: lmdb.Error) -> None:
+    def enlarge_or_raise(self, error: lmdb.Error, *, is_write: bool = True) -> None:
         """After a transaction failed: enlarge the map if it was too small, so that the caller can repeat the
         transaction. Otherwise raise the error as one of kafkalite's.
         """
         if not isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)):
-            raise self.translated(error) from error
+            ours = self.translated(error)
+            is_disk_full = isinstance(ours, StoreFullError) and not isinstance(error, lmdb.MemoryError)
+            if is_write and is_disk_full and self.on_disk_full():
+                return
+            raise ours from error
         with self.reading, self.copying:  # no read transaction of this process may be open
             if self.is_closed:
                 raise self._closed()
             if self.map.failure:
                 raise self.translated(error) from error
-            if isinstance(error, lmdb.MapFullError) or self.map.used_bytes() > self.map.size():
+            if self.bound:
+                is_full = isinstance(error, lmdb.MapFullError) and self.map.size() >= self.map.length()
+                self.map.fit(self.on_map_full() if is_full and not self._wait_for_free_pages() else 0)
+            elif isinstance(error, lmdb.MapFullError) or self.map.used_bytes() > self.map.size():
                 self.map.enlarge()  # otherwise another thread was faster
+
+    def set_bound(self, bound: int) -> None:
+        """Set `bound`, outside of any transaction."""
+        if bound != self.bound:
+            self.bound = bound
+            self.enlarge_or_raise(lmdb.MapResizedError("the map may be larger than the bound allows"))
+
+    def _wait_for_free_pages(self) -> bool:
+        """If readers keep a large part of a bounded store from reuse, wait for them briefly. Under WRITE.
+
+        Return whether they have ended. Raises `StoreBusyError` if one is stopped.
+        """
+        number = self.env.info()["last_txnid"]
+        if self.unused_bytes() < self.bound // 16 or not (readers := self.old_readers(number)):
+            return False
+        deadline = Deadline(READER_SECONDS)
+        while readers and not deadline.passed():
+            clock.sleep(READER_PAUSE)
+            self.env.reader_check()
+            readers = self.old_readers(number)
+        for reader in readers:
+            if disk.is_stopped(reader.pid):
+                raise StoreBusyError(_stopped(reader, self.unused_bytes()))
+        return not readers
+
+    def unused_bytes(self) -> int:
+        """Return the size of the part of the file that holds no rows."""
+        with self.reading:
+            tree = self.env.stat()
+        pages: int = tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"]
+        return int(self.map.length() - pages * tree["psize"])
+
+    def shrink(self, path: Path, scratch: Path) -> bool:
+        """Replace the file, which is now at `path`, by a compact copy; return whether that was done.
+
+        The caller holds WRITE, and no other process has the store open.
+        """
+        with self.reading, self.copying:
+            if self.is_closed:
+                raise self._closed()
+            try:
+                if not copy_compactly(self.env, path, scratch):
+                    return False
+                self.map.failure = f"shrinking the index {path} was interrupted: close the store and open it again"
+                self.map.close()
+                disk.rename(scratch, path)
+                self.map = IndexMap(path, read_only=False, create=False)
+                self.env, self.begin = self.map.env, self.map.env.begin
+            except lmdb.Error as error:
+                raise self.translated(error) from error
+            finally:
+                disk.unlink(scratch)
+        return True
 
     def positions(self) -> Positions:
         """Return the journal's positions; raises `ClosedError`."""
@@ -314,7 +380,7 @@ class Index:
                 return self.begin()
             except lmdb.Error as error:
                 try:
-                    self.enlarge_or_raise(error)
+                    self.enlarge_or_raise(error, is_write=False)
                 except StoreFullError as full:  # that error promises that nothing was appended, but a flush also reads
                     raise StoreFailedError(str(full)) from full
         raise self._closed()
@@ -351,11 +417,7 @@ class Index:
     def wait_for_reader(self, reader: ReadTransaction, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
         deadline = Deadline(timeout)
-        problem = (
-            f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its "
-            f"space and has grown by {MAX_HELD_BYTES >> 20} MiB: resume or terminate that process "
-            f"(kill -CONT {reader.pid})"
-        )
+        problem = _stopped(reader, MAX_HELD_BYTES)
         has_warned = False
         while True:
             with self.reading:
@@ -376,6 +438,13 @@ class Index:
 
     def sync(self) -> None:
         self.env.sync(True)
+
+
+def _stopped(reader: ReadTransaction, size: int) -> str:
+    return (
+        f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its "
+        f"space and has grown by {size >> 20} MiB: resume or terminate that process (kill -CONT {reader.pid})"
+    )
 
 
 def _translated(path: Path, error: lmdb.Error) -> Exception:

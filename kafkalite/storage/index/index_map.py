@@ -8,10 +8,15 @@ On Windows, LMDB sets the file's length to that of the map. A shorter map than a
 that process's pages. So a map is never shorter than the file, and processes measure and map the file under a lock on
 it. Opening maps exactly the file's length, so it does not lengthen the file. The same code runs on all platforms.
 
+With `max_store_bytes`, the map enforces the index's share of it: in every process it is exactly as long as the file,
+which is extended first (`fit`).
+
 LMDB unmaps before it maps again, and cannot continue if that fails. So the address space is tested first.
 """
 
+import contextlib
 from pathlib import Path
+from struct import Struct, calcsize
 from typing import Final
 
 import lmdb
@@ -28,6 +33,9 @@ MAX_READERS: Final = 1024
 LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
 """LMDB's header, and a cache line for each reader."""
 LOCK_TIMEOUT: Final = 60.0
+_NUMBER: Final = Struct("N")
+_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
+"""The transaction number in LMDB's meta page: after the page's header, four fields, two trees and the last page."""
 
 
 class IndexMap:
@@ -93,11 +101,24 @@ class IndexMap:
         """
         self._lock.holding(LOCK_TIMEOUT, self._enlarge)
 
+    def length(self) -> int:
+        """Return the size of a map of the whole file."""
+        return max(MIN_SIZE, disk.file_size(self._file.fd) if self._file else 0)
+
+    def fit(self, more: int) -> None:
+        """Extend the file by allocated bytes, and map exactly all of it. Otherwise like `enlarge`."""
+        if more and self._file is not None:
+            with disk.translated(f"cannot extend {self._path}"):
+                disk.reserve(self._file.fd, disk.file_size(self._file.fd), self.length() + more)
+        self._lock.holding(LOCK_TIMEOUT, lambda: self._resize(self.length()))
+
     def _enlarge(self) -> None:
+        self._resize(max(2 * self.size(), self.length()))
+
+    def _resize(self, size: int) -> None:
         before = self.size()
-        size = max(2 * before, disk.file_size(self._file.fd) if self._file else 0)
         problem = f"the map of the index {self._path} cannot grow from {before} to {size} bytes"
-        if not disk.can_map(size - before):
+        if size > before and not disk.can_map(size - before):
             raise StoreFullError(
                 f"{problem}, because this process has no address space left: raise the limit (ulimit -v), or free "
                 "memory, then try again"
@@ -117,6 +138,23 @@ class IndexMap:
         if not keeps_environment:
             self.env.close()
         self._file = None
+
+
+def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
+    """Copy an index without its free pages; return False if the copy is unusable. No transaction may begin meanwhile.
+
+    LMDB gives such a copy the transaction number 1. Groups rely on these numbers to grow, so the number in its second
+    meta page is replaced.
+    """
+    number = env.info()["last_txnid"] + 1 | 1  # odd numbers belong in the second page
+    disk.unlink(target)
+    file = disk.OpenFile(disk.open_file(target, write=True, create=disk.access_of(source)))
+    disk.step("copy index")
+    env.copyfd(file.fd, compact=True)
+    with disk.translated(f"cannot write {target}"):
+        disk.write(file.fd, [_NUMBER.pack(number)], env.stat()["psize"] + _NUMBER_AT, _NUMBER.size)
+    with contextlib.closing(IndexMap(target, read_only=True, create=False)) as copy:
+        return bool(copy.env.info()["last_txnid"] == number and copy.env.stat()["entries"] == env.stat()["entries"])
 
 
 def _reserve_lock_file(index: Path) -> None:

@@ -1,9 +1,10 @@
 """A store's location: its layout and the names of its files, from the path passed by the user.
 
-data/superblock                    shop.klite              superblock, then segments one after another
+data/superblock                    shop.klite              superblock, then segments in any order
 data/000…01.segment …
 data/index, data/index-lock        shop.klite-index, shop.klite-index-lock
 data/index-checkpoint              shop.klite-index-checkpoint
+data/index-reserve                 shop.klite-index-reserve
 data/index-upload-ID               shop.klite-index-upload-ID
 data/run/                          shop.klite-run/
 """
@@ -54,6 +55,11 @@ class Place(NamedTuple):
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 
+    @property
+    def reserve(self) -> Path:
+        """The file that holds disk space for a time when the disk is full: see `storage.space`."""
+        return self.index.with_name(self.index.name + "-reserve")
+
     def upload_state(self, destination: str) -> Path:
         """Return the file of one continuous backup: see `storage.journal.upload_state`."""
         return self.index.with_name(f"{self.index.name}-upload-{destination}")
@@ -91,7 +97,7 @@ class Place(NamedTuple):
 
     def correct_access(self, access: FileAccess) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
-        files = [self.index, self.index_lock, self.checkpoint, self.run, *self.upload_states()]
+        files = [self.index, self.index_lock, self.checkpoint, self.reserve, self.run, *self.upload_states()]
         if self.is_directory:
             files += self.path.glob("*.segment")
             own = disk.access_of(self.file)

@@ -511,18 +511,19 @@ class SingleFileSegments:
         return pinned
 
     def used_bytes(self) -> int:
-        """Free ranges count if they are not holes."""
-        return max(self._taken_bytes(self._ranges()), disk.used_bytes(self.root.current_path()))
+        return self._usage(self._ranges())[1]
 
-    @staticmethod
-    def _taken_bytes(ranges: Sequence[Extent]) -> int:
-        return superblock.SIZE + sum(one.size for one in ranges if one.number != FREE)
+    def _usage(self, ranges: Sequence[Extent]) -> tuple[int, int]:
+        """Return the size of what is not free; and the disk space, which includes free ranges that are not holes."""
+        taken = superblock.SIZE + sum(one.size for one in ranges if one.number != FREE)
+        return taken, max(taken, disk.used_bytes(self.root.current_path()))
 
     def fit(self, least: int, most: int, room: int) -> int:
         """A smaller segment is better than a longer file. Holes count as used if the file must be extended."""
-        file, ranges, used = self.root.file(), self._ranges(), self.used_bytes()
+        file, ranges = self.root.file(), self._ranges()
+        taken, used = self._usage(ranges)
         *runs, (last, length) = self._free_runs(file.fd, ranges)
         longest = max(end - start for start, end in [*runs, (last, length)])
-        reused = min(most, longest, room + used - self._taken_bytes(ranges))
+        reused = min(most, longest, room + used - taken)
         size = reused if reused >= least else min(most, room + min(0, used - length) + length - last)
         return size - size % UNIT if size >= least else 0

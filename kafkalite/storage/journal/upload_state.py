@@ -72,18 +72,19 @@ def _states(place: Place, store_id: bytes) -> Iterator[tuple[Path, UploadState]]
             yield path, state
 
 
-def retained(place: Place, store_id: bytes, dead: Mapping[int, int]) -> set[int]:
+def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room: bool = True) -> set[int]:
     """Return the segments that the cleaner keeps for uploaders. `dead` has the sizes of those that it could free."""
     kept = set[int]()
     for path, state in _states(place, store_id):
         needed = [number for number in dead if state.needed and number >= segment.number_of(state.needed)]
-        if sum(dead[number] for number in needed) <= state.max_bytes:
+        most = state.max_bytes if has_room else 0
+        if sum(dead[number] for number in needed) <= most:
             kept.update(needed)
         else:
             log().warning(
                 "a continuous backup of %s lags so far that more than %d bytes of deleted records were kept for it. "
                 "They are freed, and it will need a new snapshot. If that backup is no longer used, delete %s",
-                place.path, state.max_bytes, path,
+                place.path, most, path,
             )  # fmt: skip
     return kept
 

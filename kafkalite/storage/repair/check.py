@@ -37,7 +37,7 @@ from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import BATCH, END, Frame
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import is_trusted
@@ -508,7 +508,9 @@ def _check_files(place: Place, journal: Journal, report: Report) -> None:
         if extent.header is None:
             report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
     if place.is_directory:
-        ours = {SUPERBLOCK_NAME, place.index.name, place.index_lock.name, place.checkpoint.name, place.run.name}
+        ours = {
+            one.name for one in (place.file, place.index, place.index_lock, place.checkpoint, place.reserve, place.run)
+        }
         strays = sorted(path.name for path in place.path.iterdir() if path.name not in ours)
         report.notes += [
             f"the file {name} does not belong to the store" for name in strays if not name.endswith(".segment")

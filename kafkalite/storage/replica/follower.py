@@ -32,6 +32,7 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.recovery import sealed
+from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -173,7 +174,9 @@ class FollowerJournal:
         now = self._engine.index.positions()
         is_next = header.number == segment.number_of(now.tail) + 1
         if not is_next or now.spare_size < header.size:
-            self._journal.segments.prepare(header.number, header.size, zeros=True)
+            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, header.number, 0)
+            priority = Priority.APPEND if header.size > segment.FIRST_SIZE else Priority.FREEING
+            self._engine.prepare_segment(header.number, header.size, header.size, priority)
         self._journal.begin_segment(header)
         self._journal.flush(header.start, header.start)
         self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])

@@ -356,7 +356,7 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
 def test_an_incompatible_leader_is_refused_before_its_epoch_is_promised(
     node: ReplicationNode, peer: ReplicationConnection, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store, versions = node.engine.journal.store_id.hex(), own_versions() | {"format": 2}
+    store, versions = node.engine.journal.store_id.hex(), own_versions() | {"format": 3}
     peer.send(Message(HELLO, 1, body=json_body(leader="b:1", store=store, versions=versions)))
     answer = peer.receive()
     assert (answer.kind, answer.epoch, answer.json, node.epoch) == (REFUSED, 0, {"versions": own_versions()}, 0)

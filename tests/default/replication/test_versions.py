@@ -41,8 +41,8 @@ def test_a_refusal_names_the_host_to_upgrade(facts: dict[str, Any], upgrade: str
 def test_status_shows_versions_and_which_host_to_upgrade() -> None:
     rows = summarize({"a": host("a", "leader", **later(min_protocol=PROTOCOL + 1)), "b": host("b"), "c": {}})
     assert [row.version for row in rows] == [
-        f"9.0 (protocol {PROTOCOL + 2}, format 1)",
-        f"{__version__} (protocol {PROTOCOL}, format 1)",
+        f"9.0 (protocol {PROTOCOL + 2}, format 2)",
+        f"{__version__} (protocol {PROTOCOL}, format 2)",
         None,
     ]
     assert not rows[0].problem

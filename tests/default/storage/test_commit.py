@@ -21,7 +21,7 @@ from kafkalite.errors import (
 )
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog_changes
-from kafkalite.storage.commit import NeedsSegment
+from kafkalite.storage.commit import NeedsSpace
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import ProducerState
@@ -375,7 +375,7 @@ def test_commit_over_max_commit_bytes_fails_alone(engine: Engine) -> None:
 def test_commit_without_a_prepared_segment_raises_and_appends_nothing(engine: Engine) -> None:
     large = Operation([Append(LOG, sized(600 * 1024))])
     tail = engine.index.positions().tail
-    with pytest.raises(NeedsSegment) as caught:
+    with pytest.raises(NeedsSpace) as caught:
         engine.committer.submit([large], FORTY)
     assert caught.value.needed >= 600 * 1024
     assert not large.is_done
@@ -387,7 +387,7 @@ def test_operations_before_one_that_needs_a_segment_are_appended(engine: Engine)
     small = append(b"small")
     large = Operation([Append(LOG, sized(600 * 1024))])
     engine.committer._queue.append(small)
-    with pytest.raises(NeedsSegment):
+    with pytest.raises(NeedsSpace):
         engine.committer.submit([large], FORTY)
     assert small.is_done
     assert not large.is_done

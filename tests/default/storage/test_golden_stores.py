@@ -7,7 +7,7 @@ import pytest
 
 from kafkalite.errors import UnknownTopicError
 from kafkalite.storage.index import index
-from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal import superblock
 from tests.conftest import OpenStore
 from tests.kit.golden_stores import ARCHIVES, DUE, LAYOUTS, TIMESTAMP_MS
 
@@ -17,7 +17,6 @@ STORES = {path: (int(path.name.split("-")[1]), int(path.name.split("-")[3])) for
 
 def test_the_current_format_and_index_schema_have_a_golden_store() -> None:
     hint = "commit the change, and run `python tests/kit/golden_stores.py HEAD`"
-    assert segment.FORMAT_VERSION == superblock.FORMAT_VERSION
     assert (superblock.FORMAT_VERSION, index.SCHEMA) in STORES.values(), hint
 
 

@@ -584,7 +584,9 @@ def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(op
     again = open_store(path)
     assert again.topic("t").end_offsets() == {0: 4}
     assert engine_of(again).commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
-    assert len(extents_of(path)) >= 3, "some segment was freed between others"
+    assert any(one.header and one.header.link and one.header.link.position for one in extents_of(path)), (
+        "some segment was freed between others"
+    )
 
 
 def test_log_end_offset_is_stable_while_rows_are_deleted(

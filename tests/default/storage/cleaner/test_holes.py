@@ -52,7 +52,7 @@ def test_a_directory_store_needs_no_holes(
     assert [(one.topic, one.first, one.last) for one in kafkalite.repair(rebuilt).lost] == [("t", 0, 0)]
 
 
-def test_a_single_file_without_holes_warns_once_and_removed_records_stay_removed(
+def test_a_single_file_without_holes_reuses_its_space_and_removed_records_stay_removed(
     open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
@@ -60,9 +60,11 @@ def test_a_single_file_without_holes_warns_once_and_removed_records_stay_removed
     store = filled(open_store, path)
     store.topic("gone").delete_records({0: 13})
     store.topic("gone").alter(retention_bytes=1)
-    assert store.compact().freed_bytes == 0
-    (warning,) = warnings(caplog)
-    assert all(words in warning for words in ("does not bound its disk use", "directory store", "kafkalite vacuum"))
+    store.compact()
+    length = path.stat().st_size
+    fill(store.topic("gone"), 13)
+    store.compact()
+    assert (path.stat().st_size, warnings(caplog)) == (length, [])
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:
@@ -92,15 +94,11 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     assert used(path) < 4 * SEGMENT_BYTES
 
 
-def test_a_segment_is_not_truncated_under_a_scan(
-    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_scan_continues_in_a_removed_file(open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     store = filled(open_store, tmp_path / "s")
     with contextlib.closing(journal_of(tmp_path / "s")) as other:
         scan = other.search(other.header(3).start)
         store.delete_topic("gone")
-        assert (tmp_path / "s" / segment.file_name(3)).stat().st_size == SEGMENT_BYTES
+        assert not (tmp_path / "s" / segment.file_name(3)).exists()
         assert len(list(scan)) > 1
-    store.compact()
-    assert (tmp_path / "s" / segment.file_name(3)).stat().st_size == segment.UNIT

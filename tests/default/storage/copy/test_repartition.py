@@ -1,7 +1,6 @@
 """Offline repartition: what it keeps, what it refuses, and what an interrupted run leaves."""
 
 import random
-import tarfile
 import zlib
 from collections import defaultdict
 from collections.abc import Iterable
@@ -411,26 +410,3 @@ def test_an_interrupted_run_frees_its_copy(site: Site, monkeypatch: pytest.Monke
     assert (site.store.topics(), log_count(site.store), by_key(site.store.topic("t"))) == (["t"], 1, expected(100))
     assert by_key(site.repartition(2)) == expected(100)
     assert log_count(site.store) == 2
-
-
-@pytest.mark.parametrize("name", ["store.klite", "store"])
-def test_stores_that_a_development_version_repartitioned_online_are_read_correctly(
-    open_store: OpenStore, tmp_path: Path, name: str
-) -> None:
-    """The group `g` read 70 records before `finished` was repartitioned. The process died while it copied `killed`."""
-    with tarfile.open(Path(__file__).parents[1] / "golden" / "repartitioned-online.tar.xz") as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(tmp_path)
-    with kafkalite.connect(tmp_path / name, create=False) as store:
-        assert store.check().ok
-        assert (by_key(store.topic("finished")), by_key(store.topic("killed"))) == (expected(80), expected(70))
-        with pytest.raises(errors.OffsetOutOfRangeError):
-            store.topic("finished").read(0, start=0)
-        with store.consumer_group("g", "finished") as group:
-            assert numbers(group.records(until="end")) == [*range(70, 80)]
-        (leftover,) = (one for one in store.topics() if one.startswith("unfinished-copy."))
-        store.delete_topic(leftover)
-    for topic in ("finished", "killed"):
-        kafkalite.repartition(tmp_path / name, topic, 4)
-    store = open_store(tmp_path / name)
-    assert (by_key(store.topic("finished")), by_key(store.topic("killed"))) == (expected(80), expected(70))

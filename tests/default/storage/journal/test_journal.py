@@ -226,7 +226,7 @@ def test_a_file_that_another_thread_drops_stays_open_while_it_is_written(
 
     def drop(step: str) -> None:
         if step == "write" and not others:
-            written.journal.forget(1)
+            written.journal._release()
             others.extend(disk.open_file(tmp_path / f"other-{number}", write=True, create=True) for number in range(9))
 
     monkeypatch.setattr(disk, "on_step", drop)

@@ -10,46 +10,53 @@ from kafkalite.config import MIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.segment import FIRST_SIZE, HEADER_SIZE, UNIT, Header, Segments, decode_header
+from kafkalite.storage.journal.segment import FIRST_SIZE, HEADER_SIZE, UNIT, Header, JournalEnd, Segments, decode_header
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.default.storage.kit import hexdump
 from tests.kit import golden
 
 EXAMPLE = Header(bytes(range(16)), 3, FIRST_SIZE, 2, 1_357_041_600_000, 2 << 32 | 4096, 0x0123456789ABCDEF)
-CHECKED = 88
+LINKED = EXAMPLE._replace(link=JournalEnd(1 << 32 | 8192, 0xFEDCBA9876543210))
+CHECKED = segment.LINK_AT
 
 
-def test_version_1_layout() -> None:
-    golden.compare(Path(__file__).parent / "golden" / "segment.hex", hexdump(EXAMPLE.encode()))
+def encoded(header: Header) -> bytes:
+    return header.encode() + header.encode_link()
+
+
+def test_layout() -> None:
+    golden.compare(Path(__file__).parent / "golden" / "segment.hex", hexdump(encoded(LINKED)))
 
 
 def test_round_trip() -> None:
-    assert decode_header(EXAMPLE.encode() + b"frames") == EXAMPLE
-    assert len(EXAMPLE.encode()) == HEADER_SIZE
+    for header in (EXAMPLE, LINKED, EXAMPLE._replace(link=JournalEnd(0, 0))):
+        assert decode_header(encoded(header) + b"frames") == header
+        assert len(encoded(header)) == HEADER_SIZE
 
 
 def test_every_flipped_bit_is_detected() -> None:
-    data = bytearray(EXAMPLE.encode())
-    for at in range(CHECKED):
+    data = bytearray(encoded(LINKED))
+    for at in range(HEADER_SIZE):
         for bit in range(8):
             data[at] ^= 1 << bit
-            assert decode_header(bytes(data)) is None, (at, bit)
+            assert decode_header(bytes(data)) == (None if at < CHECKED else EXAMPLE), (at, bit)
             data[at] ^= 1 << bit
 
 
-def test_checksum_does_not_cover_the_mark() -> None:
-    assert decode_header(EXAMPLE.encode()[:CHECKED] + b"\xff" * 8) == EXAMPLE
+def test_a_link_belongs_to_one_header() -> None:
+    other = EXAMPLE._replace(number=4)
+    assert decode_header(other.encode() + LINKED.encode_link()) == other
 
 
 @pytest.mark.parametrize("size", [0, 8, CHECKED - 1, HEADER_SIZE - 1])
 def test_truncated_header_is_rejected(size: int) -> None:
-    assert decode_header(EXAMPLE.encode()[:size]) is None
+    assert decode_header(encoded(EXAMPLE)[:size]) is None
 
 
 def test_two_headers_never_seed_the_same_chain() -> None:
     assert EXAMPLE.checksum != EXAMPLE._replace(number=4).checksum
-    assert EXAMPLE.checksum == decode_header(EXAMPLE.encode()).checksum  # type: ignore[union-attr]
+    assert EXAMPLE.checksum == decode_header(encoded(LINKED)).checksum  # type: ignore[union-attr]
 
 
 @given(st.integers(0, 2**32 - 1), st.integers(0, 2**32 - 1))
@@ -152,8 +159,8 @@ def test_other_files_in_the_directory_are_no_segments(tmp_path: Path) -> None:
 def test_a_removed_segment_is_gone_from_a_directory(tmp_path: Path) -> None:
     segments = segment.DirectorySegments(tmp_path / "superblock", EXAMPLE.store_id)
     segments.prepare(1, FIRST_SIZE, zeros=False)
-    segments.remove(1)
-    segments.remove(1)
+    segments.remove([1])
+    segments.remove([1])
     assert segments.extents() == []
 
 
@@ -168,7 +175,7 @@ def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
         stream.seek(superblock.SIZE + FIRST_SIZE + 20)
         stream.write(b"\xff")
     assert [(extent.number, extent.header is None) for extent in segments.extents()] == [
-        (1, False), (2, True), (3, False),
+        (1, False), (3, False), (4, True),
     ]  # fmt: skip
 
 
@@ -197,23 +204,60 @@ def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
     assert [(extent.number, extent.size) for extent in ours.extents()] == [(1, FIRST_SIZE)]
 
 
-def test_an_older_walk_of_another_thread_hides_no_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    file = tmp_path / "s.klite"
-    file.write_bytes(bytes(superblock.SIZE))
-    segments = segment.SingleFileSegments(file, EXAMPLE.store_id)
-    segments.prepare(1, FIRST_SIZE, zeros=True)
-    first, extents = begin(segments, 1), segments.extents
+def test_an_older_walk_of_another_thread_hides_no_segment(tmp_path: Path) -> None:
+    segments = single_file(tmp_path, FIRST_SIZE)
+    segments._known = segments.changes[0], {}  # as a walk that began before the first segment, and ends now
+    assert segments.open(1, write=True)[1] == superblock.SIZE
 
-    def overtaken() -> list[segment.Extent]:
-        found = extents()
-        segments._found = {}  # as a walk that began before the first segment, and ends now
-        return found
 
-    monkeypatch.setattr(segments, "extents", overtaken)
+def single_file(directory: Path, *sizes: int) -> segment.SingleFileSegments:
+    """A file with segments of these sizes, each full of values that imitate the header of a later segment."""
+    (directory / "s.klite").write_bytes(bytes(superblock.SIZE))
+    segments = segment.SingleFileSegments(directory / "s.klite", EXAMPLE.store_id)
+    for number, size in enumerate(sizes, 1):
+        segments.prepare(number, size, zeros=True)
+        begin(segments, number, size)
+        fd, start, _held = segments.open(number, write=True)
+        imitation = encoded(EXAMPLE._replace(number=99, size=UNIT)).ljust(UNIT, b"x")
+        native.pwritev(fd, [imitation * (size // UNIT - 1)], start + UNIT)
+    return segments
+
+
+@pytest.mark.parametrize("zeros", [True, False])
+@pytest.mark.parametrize("has_holes", [True, False])
+def test_freed_ranges_are_zeroed_joined_split_and_reused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, zeros: bool, has_holes: bool
+) -> None:
+    if not has_holes:
+        monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
+    segments, file = single_file(tmp_path, *[FIRST_SIZE] * 5), tmp_path / "s.klite"
+    length = file.stat().st_size
+    segments.remove([2, 3, 4])
+    freed = file.read_bytes()[superblock.SIZE + FIRST_SIZE :][: 3 * FIRST_SIZE]
+    assert segment.MAGIC not in freed
+    assert len(freed.replace(b"\0", b"")) <= 3 * HEADER_SIZE
+    for number, size in ((6, FIRST_SIZE + UNIT), (7, 2 * FIRST_SIZE - UNIT)):
+        assert segments.fit(FIRST_SIZE, size, 1 << 30) == size
+        segments.prepare(number, size, zeros=zeros)
+        fd, start, _held = segments.open(number, write=False)
+        assert disk.is_zeros(fd, start + HEADER_SIZE, start + size)
+        begin(segments, number, size)
+    assert [one.number for one in sorted(segments.extents(), key=lambda one: one.start)] == [1, 6, 7, 5]
+    assert file.stat().st_size == length
+
+
+def test_a_smaller_segment_is_preferred_to_a_longer_file(tmp_path: Path) -> None:
+    segments = single_file(tmp_path, FIRST_SIZE, FIRST_SIZE)
+    segments.remove([1])
+    assert segments.fit(FIRST_SIZE, 4 * FIRST_SIZE, 1 << 30) == FIRST_SIZE
+    assert segments.fit(2 * FIRST_SIZE, 4 * FIRST_SIZE, 1 << 30) == 4 * FIRST_SIZE
+    assert segments.fit(2 * FIRST_SIZE, 4 * FIRST_SIZE, FIRST_SIZE) == 0
+
+
+def test_a_range_with_a_damaged_header_is_not_reused(tmp_path: Path) -> None:
+    segments, file = single_file(tmp_path, FIRST_SIZE), tmp_path / "s.klite"
+    with file.open("r+b") as stream:
+        stream.seek(superblock.SIZE)
+        stream.write(b"\xff" * FIRST_SIZE)
     segments.prepare(2, FIRST_SIZE, zeros=True)
-    assert [extent.header for extent in extents()] == [first, None]
-    holes = []
-    monkeypatch.setattr(disk, "punch_hole", lambda _, start, end: holes.append((start, end)))
-    segments._found = {}
-    segments.empty(1)
-    assert holes == [(superblock.SIZE + UNIT, superblock.SIZE + FIRST_SIZE)]
+    assert segments.open(2, write=False)[1] == superblock.SIZE + FIRST_SIZE

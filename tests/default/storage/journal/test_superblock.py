@@ -42,7 +42,7 @@ def fd(tmp_path: Path) -> Iterator[int]:
     disk.close(found)
 
 
-def test_version_1_layout() -> None:
+def test_layout() -> None:
     golden.compare(Path(__file__).parent / "golden" / "superblock.hex", hexdump(superblock.encode(EXAMPLE)))
 
 

@@ -1,0 +1,209 @@
+"""Space: how large the store's files may grow, by `max_store_bytes` and by the disk's free space.
+
+Three things grow, and each asks here first, under WRITE: the journal by a segment, the index by a part of its file, and
+the checkpoint. Segments and checkpoints are written after WRITE is released, so they record a *claim* in the shared
+page. Without a bound, the index grows without asking, until a write fails.
+
+Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So ordinary appends
+leave a *reserve*. A part of it is a file, which other programs cannot fill; it is truncated to release that space.
+While the reserve is in use, `SharedPage.is_full` refuses operations of a lower `Priority`, so that they do not consume
+what was released. The first of those that finds room again restores the reserve.
+"""
+
+import contextlib
+from collections.abc import Callable, Mapping
+from enum import IntEnum
+from typing import Any, Final
+
+from kafkalite.config import KIB, MIB
+from kafkalite.errors import StoreFullError
+from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.index_map import LOCK_FILE_SIZE, MIN_SIZE
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.segment import FIRST_SIZE, UNIT, Segments
+from kafkalite.system import disk
+from kafkalite.system.shared_page import SharedPage
+
+RESERVE_BYTES: Final = 2 * MIB
+"""The size of the reserve's file. A store gets one with its second segment."""
+LAST_BYTES: Final = MIB
+"""The part of the reserve that only `Priority.FREEING` may use."""
+SMALL_FILES_BYTES: Final = LOCK_FILE_SIZE + 192 * KIB
+"""Room for the index's lock file and for `run/`."""
+INDEX_STEP: Final = 256 * KIB
+SEGMENTS_PER_BOUND: Final = 32
+SEGMENTS_PER_FREE_SPACE: Final = 8
+SEGMENT, CHECKPOINT = range(2)
+"""The claims in the shared page."""
+
+
+class Priority(IntEnum):
+    """Which space an operation may use."""
+
+    APPEND = 0
+    """New records: none of the reserve."""
+    BOOKKEEPING = 1
+    """What consumers and the cleaner write about records that the store has already."""
+    FREEING = 2
+    """Changes of the catalog, such as deletions, and the last steps of a cleaning."""
+
+
+class Space:
+    """The disk space of an open store."""
+
+    def __init__(
+        self,
+        locate: Callable[[], Place],
+        settings: Callable[[], Mapping[str, Any]],
+        segments: Segments,
+        environment: Index,
+        page: SharedPage,
+    ) -> None:
+        self._locate = locate
+        self._settings = settings
+        self._segments = segments
+        self._index = environment
+        self._page = page
+        environment.on_map_full, environment.on_disk_full = self._grow_index, self._release_for_index
+        environment.bound = self._bound()
+
+    # Measuring
+
+    def _bound(self) -> int:
+        return max(0, int(self._settings()["max_store_bytes"]))
+
+    def used_bytes(self) -> int:
+        """Return the disk space of all files, and of the claims."""
+        place = self._locate()
+        files = sum(map(disk.path_size, (place.checkpoint, place.run / place.checkpoint.name, place.reserve)))
+        files += max(MIN_SIZE, disk.path_size(place.index)) + SMALL_FILES_BYTES
+        return self._segments.used_bytes() + files + sum(self._page.claims)
+
+    def segment_limit(self) -> int:
+        """Return the size of a segment that no commit needs to be larger."""
+        most = min(self._settings()["segment_bytes"], disk.free_bytes(self._locate().path) // SEGMENTS_PER_FREE_SPACE)
+        most = min(most, self._bound() // SEGMENTS_PER_BOUND or most)
+        return max(FIRST_SIZE, most - most % UNIT)
+
+    def room(self, priority: Priority) -> int:
+        """Return how many more bytes an operation may take; negative if the reserve is incomplete.
+
+        A store can be larger than a bound that was set later. Then only the disk limits what frees space.
+        """
+        place, bound = self._locate(), self._bound()
+        held = disk.path_size(place.reserve)
+        free = disk.free_bytes(place.path) + held - sum(self._page.claims)
+        left = bound - self.used_bytes() + held if bound else free
+        if priority is Priority.APPEND:  # the cleaner must be able to move a whole segment
+            whole_segment = min(self._settings()["segment_bytes"], bound // SEGMENTS_PER_BOUND)
+            return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES
+        return min(free, left if left >= 0 else free) - (LAST_BYTES if priority is Priority.BOOKKEEPING else 0)
+
+    # Taking space, under WRITE
+
+    def claim_segment(self, least: int, most: int, priority: Priority) -> int:
+        """Return the size of the next segment, which the caller prepares under SPARE. Then it calls `end_claim`.
+
+        Raises `StoreFullError`.
+        """
+        self.end_claim(SEGMENT)  # of a process that was killed
+        self._index.set_bound(self._bound())  # a follower makes no commit that would notice a change
+        size = self._segments.fit(least, max(least, min(most, self.segment_limit())), self.room(Priority.APPEND))
+        if size:
+            self.admit(Priority.APPEND, size)
+        elif priority and (size := self._segments.fit(least, least, self.room(priority))):
+            self.release(size)
+        else:
+            raise self._full(least)
+        self._page.claims[SEGMENT] = size
+        return size
+
+    def claim_checkpoint(self) -> bool:
+        """Return whether there is ample room for another copy of the index. If so, the caller calls `end_claim`."""
+        size = disk.path_size(self._locate().index)
+        self.end_claim(CHECKPOINT)
+        if self.room(Priority.APPEND) < 2 * size:
+            return False
+        self._page.claims[CHECKPOINT] = size
+        return True
+
+    def end_claim(self, claim: int) -> None:
+        with contextlib.suppress(ValueError):  # the store is closed
+            self._page.claims[claim] = 0
+
+    def admit(self, priority: Priority, size: int = 0) -> None:
+        """Admit operations of a priority again, and restore the reserve if possible; raises `StoreFullError`.
+
+        `size` is that of a segment that is known to fit.
+        """
+        if size or self.room(Priority.APPEND) >= 0:
+            place = self._locate()
+            if (held := disk.path_size(place.reserve)) < RESERVE_BYTES:
+                file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
+                with disk.translated(f"cannot write {place.reserve}"):
+                    disk.reserve(file.fd, held, RESERVE_BYTES)
+            self._page.is_full[0] = Priority.APPEND
+        elif priority and self.room(priority) >= 0:
+            self._page.is_full[0] = priority
+        else:
+            raise self._full(0)
+
+    def release(self, size: int) -> bool:
+        """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""
+        is_last = self.room(Priority.BOOKKEEPING) < size
+        self._page.is_full[0] = Priority.FREEING if is_last else Priority.BOOKKEEPING
+        return _shorten_reserve(self._locate(), size)
+
+    def _release_for_index(self) -> bool:
+        return self.release(INDEX_STEP)
+
+    def _grow_index(self) -> int:
+        """Return by how many bytes the index of a bounded store may grow; raises `StoreFullError`."""
+        step = min(disk.path_size(self._locate().index) // 4, self.room(Priority.APPEND) // 2)
+        if self.room(Priority.APPEND) < INDEX_STEP:
+            if self.room(Priority.FREEING) < INDEX_STEP:
+                raise self._full(INDEX_STEP)
+            self.release(INDEX_STEP)
+        return max(INDEX_STEP, step - step % INDEX_STEP)
+
+    def _full(self, size: int) -> StoreFullError:
+        place, bound = self._locate(), self._bound()
+        fix = "delete records or lower their retention"
+        if not bound or disk.free_bytes(place.path) < bound - self.used_bytes():
+            return StoreFullError(
+                f"the disk of {place.path} is full: {disk.free_bytes(place.path)} bytes are free, but the store needs "
+                f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES}: free space, or {fix}, then try again"
+            )
+        if self._index.unused_bytes() > bound // 8:
+            fix += ", close the store in all other processes so that its index can shrink"
+        if self._segments.is_single_file and disk.used_bytes(place.file) > bound:
+            fix += ", run `kafkalite vacuum`"
+        return StoreFullError(
+            f"{place.path} is full: it uses {self.used_bytes()} bytes, and max_store_bytes={bound} leaves no room for "
+            f"{size or 'any'} more beside its reserve: {fix}, or raise the limit, then try again"
+        )
+
+
+def _shorten_reserve(place: Place, size: int) -> bool:
+    """Shorten the reserve's file; return False if there is nothing to release."""
+    held = disk.path_size(place.reserve)
+    if held:
+        file = disk.OpenFile(disk.open_file(place.reserve, write=True))
+        disk.truncate(file.fd, max(0, held - size))
+    return held > 0
+
+
+def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
+    """Make room for the files of an open store, and for the segment and the index of a rebuild."""
+    if needs_rebuild or disk.free_bytes(place.path) < SMALL_FILES_BYTES:
+        _shorten_reserve(place, RESERVE_BYTES if needs_rebuild else SMALL_FILES_BYTES)
+
+
+def is_reserve_in_use(place: Place) -> bool:
+    return place.reserve.exists() and disk.path_size(place.reserve) < RESERVE_BYTES
+
+
+def least_segment(needed: int) -> int:
+    """Return the size of the smallest segment with room for `needed` bytes."""
+    return segment.next_size(0, needed, 0)
