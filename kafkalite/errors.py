@@ -251,10 +251,10 @@ class StoreBusyError(TransientError, TimeoutError):
 
 
 class StoreFullError(TransientError, OSError):
-    """The disk is full, or a quota or system limit was reached; nothing was appended."""
+    """The disk is full, or `max_store_bytes`, a quota or a system limit was reached; nothing was appended."""
 
     code = 56
-    fix = "Free up space, then retry; no acknowledged record is lost."
+    fix = "Delete records or free up space, then retry; no acknowledged record is lost."
 
 
 class BackupError(TransientError, OSError):

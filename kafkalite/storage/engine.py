@@ -426,8 +426,8 @@ class Engine:
                     checkpoint.take(
                         self.index,
                         self.current_location(),
-                        self._room_for_checkpoint(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
+                        self._room_for_checkpoint,
                     )
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))

@@ -21,7 +21,7 @@ from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.index_map import LOCK_FILE_SIZE, MIN_SIZE
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
-from kafkalite.storage.journal.segment import FIRST_SIZE, UNIT, Segments
+from kafkalite.storage.journal.segment import UNIT, Segments
 from kafkalite.system import disk
 from kafkalite.system.shared_page import SharedPage
 
@@ -84,7 +84,7 @@ class Space:
         """Return the size of a segment that no commit needs to be larger."""
         most = min(self._settings()["segment_bytes"], disk.free_bytes(self._locate().path) // SEGMENTS_PER_FREE_SPACE)
         most = min(most, self._bound() // SEGMENTS_PER_BOUND or most)
-        return max(FIRST_SIZE, most - most % UNIT)
+        return max(segment.FIRST_SIZE, most - most % UNIT)
 
     def room(self, priority: Priority) -> int:
         """Return how many more bytes an operation may take; negative if the reserve is incomplete.

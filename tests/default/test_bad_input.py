@@ -199,7 +199,7 @@ def test_a_store_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) 
     sound(path)
     data = newer(path)
     for settings in ({}, {"create": False}, {"read_only": True}):
-        with pytest.raises(StoreVersionError, match="format 2, but this version supports 1: upgrade") as caught:
+        with pytest.raises(StoreVersionError, match="format 3, but this version supports 2: upgrade") as caught:
             kafkalite.connect(path, **settings)
         assert "s.klite" in str(caught.value)  # fails: which store it is, is not said
     assert path.read_bytes() == data

@@ -48,7 +48,7 @@ DIRECTORY: Final = -1
 DEVICE: Final = 42
 INDEX_INODE: Final = 1
 _FIRST_INODE: Final = 100
-_DERIVED: Final = re.compile(r"(^|[/-])(index(-new)?(-lock)?|run)(/|$)")
+_DERIVED: Final = re.compile(r"(^|[/-])(index(-new|-reserve)?(-lock)?|run)(/|$)")
 
 
 class Change(NamedTuple):

@@ -16,7 +16,7 @@ from kafkalite.cli.progress_bar import progress_callback
 def vacuum(store: str, *, as_json: bool) -> None:
     """Shrink a store's file to the size of its contents. No process may have the store open.
 
-    Removed records leave holes in a single file. They use no disk space, but the file keeps its length. This command
+    A single file reuses the space of removed records, but it keeps the greatest length that it ever had. This command
     writes a new file and replaces the old one. A directory store needs no vacuum.
     """
     with progress_callback(f"reading {store}", "bytes") as on_progress:

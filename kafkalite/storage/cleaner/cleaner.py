@@ -160,13 +160,14 @@ class Cleaner:
             self._defer(RETRY_SECONDS)
 
     def make_room(self, is_thorough: bool, timeout: float) -> None:
-        """Clean in this thread, because an append would be refused. Raises as `clean`.
+        """Clean in this thread, because an append would be refused. Raises `StoreBusyError` as `clean`.
 
         A thorough cleaning also does what is usually not worth its cost. It is not repeated until the journal changes.
         """
         engine = self._engine()
         if engine is not None and not (is_thorough and engine.positions().tail == self._exhausted_at):
-            self.clean(timeout, force=is_thorough, is_short=is_thorough)
+            with contextlib.suppress(StoreFullError):
+                self.clean(timeout, force=is_thorough, is_short=is_thorough)
             self._exhausted_at = engine.positions().tail if is_thorough else self._exhausted_at
 
     def clean_now(self) -> None:
@@ -234,17 +235,17 @@ class Cleaner:
             if is_short:
                 checkpoint.remove(engine.current_location())
                 engine.space.end_claim(CHECKPOINT)
-            while not engine.is_following:  # a full store is compacted in parts, each into the space of the last
+            freed = 0
+            while not engine.is_following:
                 try:
-                    report = self._remove(engine, force, progress)._replace(freed_bytes=report.freed_bytes)
+                    report = self._remove(engine, force, progress)
                     break
-                except StoreFullError as full:
+                except StoreFullError:  # free what was removed so far, which may make room for the rest
                     room = engine.space.room(Priority.FREEING)
-                    freed = report.freed_bytes + self._free(engine, is_short=True)
-                    report = CompactReport(freed_bytes=freed, problems=[f"the cleaning is incomplete: {full}"])
-                    if engine.space.room(Priority.FREEING) < room + FIRST_SIZE:
-                        break
-            freed = report.freed_bytes + self._free(engine, is_short=is_short)
+                    freed += (gain := self._free(engine, is_short=True))
+                    if not gain or engine.space.room(Priority.FREEING) <= room:
+                        raise
+            freed += self._free(engine, is_short=is_short)
             self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
             self.cleaned_ms = started_ms
             if engine.positions().tail != last_tail:

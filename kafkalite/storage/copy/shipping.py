@@ -15,6 +15,7 @@ from typing import NamedTuple
 from kafkalite.errors import CorruptRecordError, StoreExistsError
 from kafkalite.model import Progress
 from kafkalite.storage import opening, recovery
+from kafkalite.storage.cleaner.segment_space import free_segments
 from kafkalite.storage.copy import backup
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index import index
@@ -222,10 +223,13 @@ class StoreBuilder:
             self.close()
             engine = open_engine(self._staging.path, create=False, read_only=False, durability=None, settings={})
             with contextlib.closing(engine):
-                report = check_open_store(engine, progress)
-            if not report.ok:
-                raise CorruptRecordError(f"the restored store fails its check: {report}")
-            backup.rename_into_place(self._staging, self._place)
+                report, built = check_open_store(engine, progress), self._staging
+                if not report.ok:
+                    raise CorruptRecordError(f"the restored store fails its check: {report}")
+                # The backup also has the segments that the original has freed since its snapshot.
+                if free_segments(engine).freed and not built.is_directory:
+                    built = locate(backup.backup(engine, built.path.with_stem(f"{built.path.stem}-packed")).path)
+            backup.rename_into_place(built, self._place)
         return report.records
 
     def close(self) -> None:

@@ -23,7 +23,7 @@ must not happen during an open transaction, so they also acquire `Index.copying`
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -67,7 +67,12 @@ def is_due(environment: Index, place: Place) -> bool:
     return (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
 
 
-def take(environment: Index, place: Place, room: AbstractContextManager[None], flush: Callable[[int], object]) -> None:
+def take(
+    environment: Index,
+    place: Place,
+    flush: Callable[[int], object],
+    room: Callable[[], AbstractContextManager[None]] = nullcontext,
+) -> None:
     """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position, and
     `room` provides the disk space.
 
@@ -75,7 +80,7 @@ def take(environment: Index, place: Place, room: AbstractContextManager[None], f
     cleans.
     """
     unfinished = place.run / place.checkpoint.name
-    with CleanerLock(place.file, shared=False, timeout=0), room:
+    with CleanerLock(place.file, shared=False, timeout=0), room():
         fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)

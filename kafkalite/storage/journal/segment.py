@@ -45,7 +45,7 @@ from typing import Final, NamedTuple, Protocol
 from kafkalite.config import KIB
 from kafkalite.errors import ClosedError, CorruptRecordError, StoreBusyError, StoreFullError, StoreGoneError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal import frame, superblock
 from kafkalite.system import disk
 from kafkalite.system.access import FileAccess
 from kafkalite.system.permissions import of_directory_store
@@ -379,7 +379,7 @@ def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
         header = decode_header(data, store_id)
         found = header or decode_header(data, store_id, VACANT)
         if found is None:
-            at += UNIT
+            at = _after_frames(fd, at, end) if at == gap else at + UNIT
             continue
         if gap < at:
             yield Extent(UNKNOWN, gap, at - gap, None)
@@ -387,6 +387,22 @@ def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
         at = gap = at + found.size
     if gap < end:
         yield Extent(UNKNOWN, gap, end - gap, None)
+
+
+def _after_frames(fd: int, start: int, end: int) -> int:
+    """Return where to search after a damaged header: past the frames that follow it, and so past their values."""
+    at = start + HEADER_SIZE
+    while len(head := disk.read(fd, frame.HEAD.size, at)) == frame.HEAD.size and head.startswith(frame.MAGIC):
+        if at + (size := frame.padded_size(frame.HEAD.unpack(head)[5])) > end:
+            break
+        at += size
+    return at + -at % UNIT
+
+
+def _zero(fd: int, start: int, end: int) -> None:
+    """Zero a range after its header, and free its space if possible. Raises as `disk.punch_hole`."""
+    is_hole = end > start + UNIT and disk.punch_hole(fd, start + UNIT, end)
+    disk.fill_with_zeros(fd, start + HEADER_SIZE, start + UNIT if is_hole else end)
 
 
 class SingleFileSegments:
@@ -458,10 +474,9 @@ class SingleFileSegments:
                     if one.start < end < one.start + one.size:
                         self._write_placeholder(file.fd, FREE, end, one.start + one.size)
                 self._write_placeholder(file.fd, number, start, end)
-                if zeros or (start < length and not disk.punch_hole(file.fd, start + UNIT, min(end, length))):
-                    disk.fill_with_zeros(file.fd, start + HEADER_SIZE, end)
-                else:
-                    disk.reserve(file.fd, start + HEADER_SIZE, end)
+                if not zeros and start + UNIT < length:
+                    _zero(file.fd, start, min(end, length))
+                (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start + HEADER_SIZE, end)
                 disk.flush(file.fd)
         except StoreFullError:
             if end > length:  # nothing has ever mapped this part
@@ -499,8 +514,7 @@ class SingleFileSegments:
         with disk.translated(f"cannot free space in {self._path}"):
             for number, start, size, _ in ranges:
                 try:
-                    is_hole = size > UNIT and disk.punch_hole(file.fd, start + UNIT, start + size)
-                    disk.fill_with_zeros(file.fd, start + HEADER_SIZE, start + (UNIT if is_hole else size))
+                    _zero(file.fd, start, start + size)
                 except BlockingIOError:
                     pinned.add(number)
             disk.flush(file.fd)

@@ -154,8 +154,10 @@ def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[Found
     for number, start, size, header in ranges:
         if header:
             yield FoundSegment(number, file, start, min(size, end - start), size, header)
-        elif number != segment.FREE:
-            found = list(_headless(file, start, start + size, likely if number == segment.UNKNOWN else [number]))
+        elif number > segment.FREE and number not in numbers:
+            yield FoundSegment(number, file, start, size, size, None)
+        elif number == segment.UNKNOWN:
+            found = list(_headless(file, start, start + size, likely))
             likely.sort(key=lambda one: one in {piece.number for piece in found})
             yield from (piece for piece in found if piece.number not in numbers)
 

@@ -1,6 +1,6 @@
 """Vacuum: shrink a single-file store to the size of its contents.
 
-The cleaner frees dead segments by punching holes, so the file keeps its length. A vacuum writes what was not removed
+The ranges of freed segments are reused, but the file never gets shorter. A vacuum writes what was not removed
 into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
 one (`storage.journal.replacement`), which is then removed. After a kill, the next process finds one of the two in
 place. If that is the old one, the next vacuum removes NAME.replacing.

@@ -49,6 +49,7 @@ def test_a_new_store_has_the_defaults_and_no_topics(store: Store) -> None:
         "durability": "commit",
         "flush_interval_ms": 1000,
         "segment_bytes": 64 * MIB,
+        "max_store_bytes": -1,
         "max_commit_bytes": 1024 * MIB,
         "log_retention_check_interval_ms": 300_000,
         "offsets_retention_minutes": -1,

@@ -30,7 +30,7 @@ def later(**changes: int) -> dict[str, Any]:
         ({}, "b"),
         (later(min_protocol=PROTOCOL), ""),
         (later(min_protocol=PROTOCOL + 1), "a"),
-        (later(format=2), "a"),
+        (later(format=3), "a"),
         (later(protocol=0, min_protocol=0), "b"),
     ],
 )

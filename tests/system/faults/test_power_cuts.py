@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner.cleaner import Cleaner
@@ -27,6 +28,7 @@ from kafkalite.system import background, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.lifecycle import closed_at_exit
 from kafkalite.system.shared_page import SharedPage
+from tests.kit.imitation import imitation
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Change, Disk, Image, Machine, scratch, torn
 from tests.system.faults import outage
@@ -131,6 +133,22 @@ def cleaning(scribe: ScenarioWriter) -> None:
     scribe.append("kept", 1, b"last")
 
 
+def reuse(scribe: ScenarioWriter) -> None:
+    """Ranges freed, joined, split and reused beside a permanent topic. The values imitate later segments."""
+    scribe.create_topic("kept", 1)
+    scribe.append("kept", 0, b"kept " * 1000)
+    for sizes in ((9000, 9000, 20_000), (5000, 14_000, 9000, 9000), (30_000, 5000)):
+        scribe.create_topic("t", 1)
+        for size in sizes:
+            scribe.append("t", 0, imitation(scribe.store, "kept", size))
+        scribe.delete_topic("t")
+        scribe.clean()
+        scribe.append("kept", 0, b"%d" % len(sizes))
+    segments = engine_of(scribe.store).journal.segments
+    starts = [extent.start for extent in segments.extents()]
+    assert not segments.is_single_file or starts != sorted(starts), "no range was reused"
+
+
 def checkpoints(scribe: ScenarioWriter) -> None:
     """Two checkpoints. Behind them come new segments and topics, and what lies before and behind them is freed."""
     scribe.create_topic("kept", 2)
@@ -163,6 +181,7 @@ def compaction(scribe: ScenarioWriter) -> None:
 STORIES: dict[str, Callable[[ScenarioWriter], None]] = {
     "append": appends, "commit": commits, "roll": rolls, "topics": topics, "close and open": sessions,
     "durability": settings, "cleaning": cleaning, "checkpoints": checkpoints, "compaction": compaction,
+    "reuse": reuse,
 }  # fmt: skip
 
 
@@ -299,7 +318,7 @@ def cut_again(judge: RecoveryChecker, recording: Recording, first: Cut, seed: in
 
 @pytest.mark.full
 @pytest.mark.parametrize("layout", LAYOUTS)
-@pytest.mark.parametrize("story", ["commit", "roll", "close and open"])
+@pytest.mark.parametrize("story", ["commit", "roll", "close and open", "reuse"])
 def test_a_second_cut_during_recovery_loses_nothing_either(
     workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str
 ) -> None:

@@ -323,7 +323,8 @@ def test_records_can_be_deleted_when_the_disk_has_no_room_for_the_next_segment(
     topic = store.topic("t")
     fill(topic, 1)
     with monkeypatch.context() as patch:
-        patch.setattr(disk, "fill_with_zeros", full_above(SEGMENT_BYTES))
+        reserve = resolve(path).reserve
+        patch.setattr(disk, "free_bytes", lambda _: 8 * SEGMENT_BYTES - used(path) - disk.path_size(reserve))
         for size in (1000, 0):
             with pytest.raises(StoreFullError):
                 append_for_ever(topic, bytes(size))
@@ -335,6 +336,15 @@ def test_records_can_be_deleted_when_the_disk_has_no_room_for_the_next_segment(
 def append_for_ever(topic: kafkalite.Topic[Any, Any], value: bytes) -> None:
     while True:
         topic.append(value)
+
+
+def test_a_smaller_segment_is_prepared_if_a_quota_refuses_a_larger_one(
+    open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = open_store(path)
+    monkeypatch.setattr(disk, "fill_with_zeros", full_above(SEGMENT_BYTES))
+    fill(store.topic("t"), 12)
+    assert {extent.size for extent in extents_of(path)} == {SEGMENT_BYTES}
 
 
 def full_above(most: int) -> Callable[[int, int, int], None]:
@@ -584,9 +594,7 @@ def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(op
     again = open_store(path)
     assert again.topic("t").end_offsets() == {0: 4}
     assert engine_of(again).commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
-    assert any(one.header and one.header.link and one.header.link.position for one in extents_of(path)), (
-        "some segment was freed between others"
-    )
+    assert any(one.header and one.header.link for one in extents_of(path)), "some segment was freed"
 
 
 def test_log_end_offset_is_stable_while_rows_are_deleted(

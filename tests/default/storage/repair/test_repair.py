@@ -21,7 +21,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.cleaner.segment_space import _rewrite
+from kafkalite.storage.cleaner.segment_space import _append_state
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import resolve
@@ -527,7 +527,7 @@ def test_topics_survive_losing_the_cleaners_rewritten_records(path: Path) -> Non
         store.topic("gone").append(b"")
         store.delete_topic("gone")
         end = engine_of(store).index.positions().catalog
-        _rewrite(engine_of(store), CATALOG_LOG)
+        _append_state(engine_of(store), CATALOG_LOG)
     flip(path, batch_at(path, CATALOG_LOG, end) + BODY)
     report = reported(path)
     assert [(one.log_id, one.first) for one in report.lost] == [(CATALOG_LOG, end)]

@@ -13,7 +13,7 @@ from kafkalite.storage import catalog_changes
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.cleaner.log_start import remove_before
-from kafkalite.storage.cleaner.segment_space import _rewrite
+from kafkalite.storage.cleaner.segment_space import _append_state
 from tests.default.storage.kit import LOG, append, flip, frames_of, values
 
 Open = Callable[..., kafkalite.Store]
@@ -53,7 +53,9 @@ def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
     assert report == (before, path.stat().st_size)
     assert report.bytes_after < before / 2
     verify_store(path)
-    assert {one.name for one in tmp_path.iterdir()} <= {"s.klite", "s.klite-index", "s.klite-index-lock", "s.klite-run"}
+    assert {one.name for one in tmp_path.iterdir()} <= {
+        f"s.klite{end}" for end in ("", "-index", "-index-lock", "-index-reserve", "-run")
+    }
 
 
 def test_interleaved_removed_records_are_dropped(tmp_path: Path) -> None:
@@ -99,7 +101,7 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         fill(busy)
         fill(busy)
         remove_before(engine_of(store), {busy._state.log_id(0): 15})
-        _rewrite(engine_of(store), CATALOG_LOG)
+        _append_state(engine_of(store), CATALOG_LOG)
         store.compact()
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after

@@ -17,7 +17,7 @@ from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedErr
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.cleaner import changed_logs
 from kafkalite.storage.cleaner.log_start import remove_before
-from kafkalite.storage.cleaner.segment_space import _relocate
+from kafkalite.storage.cleaner.segment_space import _copy_live_batches
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal import segment
@@ -169,7 +169,7 @@ def test_copy_of_a_removed_batch_does_not_lower_the_log_end_offset(copies: list[
     remove_before(engine_of(first), {log_id: 3})
     second.compact()
     tail = engine_of(first).positions().tail
-    _relocate(engine_of(first), {segment.number_of(rows[0].position)})
+    _copy_live_batches(engine_of(first), {segment.number_of(rows[0].position)})
     assert engine_of(first).positions().tail > tail
     assert topic.append(b"next").offset == 3
     assert [one.value for one in second.topic("trimmed").read()] == [b"next"]

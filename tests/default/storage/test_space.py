@@ -1,0 +1,171 @@
+"""`max_store_bytes`: a hard bound on all files, which refuses appends and never removes a record."""
+
+import contextlib
+import random
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import StoreFullError
+from kafkalite.api.store import engine_of
+from kafkalite.config import MIB
+from kafkalite.errors import ConfigError
+from kafkalite.storage import space
+from kafkalite.storage.index import checkpoint
+from kafkalite.storage.journal.place import resolve
+from kafkalite.system import disk
+from tests.default.storage.kit import abandon, reboot
+
+Open = Callable[..., kafkalite.Store]
+BOUND = 8 * MIB
+VALUE = b"x" * 50_000
+
+
+def size_of(path: Path) -> int:
+    """The disk space of all files of a store."""
+    files = path.rglob("*") if path.is_dir() else path.parent.glob(f"{path.name}*")
+    return sum(disk.used_bytes(file) for file in files if file.is_file())
+
+
+@contextlib.contextmanager
+def bounded(path: Path) -> Iterator[None]:
+    """Check the bound before each flush, which follows all that takes space."""
+    sizes = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(disk, "on_step", lambda step: step == "flush" and sizes.append(size_of(path)))
+        yield
+    assert max(*sizes, size_of(path), path.stat().st_size) <= BOUND
+
+
+def fill(append: Callable[[int], object]) -> int:
+    """Append until that is refused; return how often it was not."""
+    for count in range(100_000):
+        try:
+            append(count)
+        except StoreFullError as error:
+            assert f"max_store_bytes={BOUND}" in str(error)  # noqa: PT017  (the loop's end)
+            return count
+    raise AssertionError("the store never became full")
+
+
+@pytest.fixture
+def store(open_store: Open, path: Path) -> kafkalite.Store:
+    return open_store(path, max_store_bytes=BOUND, durability="none")
+
+
+def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: kafkalite.Store, path: Path) -> None:
+    clicks, kept = store.topic("clicks", retention_bytes=MIB), store.topic("kept")
+    with bounded(path):
+        for number in range(3 * BOUND // len(VALUE)):
+            clicks.append(VALUE)
+            if not number % 10:
+                kept.append(b"%d" % number)
+    assert [record.value for record in kept.read()] == [b"%d" % one for one in range(0, number + 1, 10)]
+    assert len(list(clicks.read())) >= MIB // len(VALUE)
+
+
+def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
+    store: kafkalite.Store, path: Path
+) -> None:
+    topic = store.topic("t")
+    with bounded(path):
+        count = fill(lambda _: topic.append(VALUE))
+        assert count * len(VALUE) > BOUND // 3
+        fill(lambda _: topic.append(b"x" * 1000))
+        for refused in (
+            lambda: topic.append(VALUE, delay=timedelta(hours=1)),
+            lambda: topic.append(VALUE, expected_end_offset=topic.end_offsets()[0]),
+        ):
+            with pytest.raises(StoreFullError):
+                refused()
+        with store.consumer_group("g", topic) as group:
+            assert len(list(group.records(until="end"))) == topic.end_offsets()[0]
+        with store.share_group("s", topic) as queue:
+            queue.accept(queue.poll(max_records=1, timeout=1)[0])
+        with pytest.raises(StoreFullError):  # also where the segment from the reserve has room
+            topic.append(b"x")
+        topic.delete_records({0: count // 2})
+        topic.append(VALUE)
+    assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_reopening_a_full_store_does_not_use_up_its_reserve(
+    store: kafkalite.Store, open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+) -> None:
+    with bounded(path):
+        for life in range(6):
+            topic = store.topic("t")
+            fill(lambda _, topic=topic: topic.append(VALUE))
+            fill(lambda _, topic=topic: topic.append(b"x" * 2000))
+            store.topic(f"new-{life}" * 30, partitions=2)
+            if is_killed:
+                abandon(store)
+                reboot(monkeypatch)
+            else:
+                store.close()
+            store = open_store(path)
+        store.delete_topic("t")
+        store.topic("t").append(VALUE)
+
+
+def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafkalite.Store, path: Path) -> None:
+    table, chooser = store.topic("table", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0), random.Random(1)
+    latest = {}
+    with bounded(path):
+        for number in range(600):
+            key = b"%d" % chooser.randrange(100)
+            latest[key] = b"%20000d" % number
+            table.append(latest[key], key=key)
+    assert {record.key: record.value for record in table.read()} == latest
+
+
+def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: kafkalite.Store, path: Path) -> None:
+    burst, index = store.topic("burst", key_index=True), resolve(path).index
+    with bounded(path), store.consumer_group("g", store.topic("t")) as group:
+        assert group.poll(timeout=0) == []
+        fill(lambda n: burst.append_many([b""] * 2000, keys=[b"%d %d" % (n, key) for key in range(2000)]))
+        grown, version = index.stat().st_size, engine_of(store).last_transaction()
+        assert grown > 2 * MIB
+        store.delete_topic("burst")
+        count = fill(lambda _: store.topic("t").append(VALUE))
+        assert index.stat().st_size <= MIB
+        assert engine_of(store).last_transaction() > version
+        assert count * len(VALUE) > BOUND // 3
+        assert len(list(group.records(until="end"))) == count
+
+
+def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
+    store = open_store(path, durability="none")
+    topic = store.topic("t", retention_bytes=MIB)
+    for _ in range(2 * BOUND // len(VALUE)):
+        topic.append(VALUE)
+    assert size_of(path) > 2 * BOUND
+    store.alter(max_store_bytes=BOUND)
+    for _ in range(3 * BOUND // len(VALUE)):
+        topic.append(VALUE)
+    assert size_of(path) <= BOUND
+
+
+def test_a_checkpoint_counts_and_gives_way(store: kafkalite.Store, path: Path) -> None:
+    topic, engine = store.topic("t"), engine_of(store)
+    engine._take_checkpoint()
+    assert resolve(path).checkpoint.exists()
+    with bounded(path):
+        fill(lambda _: topic.append(VALUE))
+        engine._take_checkpoint()
+    assert not checkpoint.restore(resolve(path))
+
+
+def test_the_bound_can_be_raised_and_removed_in_a_full_store(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    fill(lambda _: topic.append(VALUE))
+    for bound in (2 * BOUND, -1):
+        store.alter(max_store_bytes=bound)
+        for _ in range(BOUND // 2 // len(VALUE)):
+            topic.append(VALUE)
+    with pytest.raises(ConfigError, match="max_store_bytes=1000 is out of range"):
+        store.alter(max_store_bytes=1000)

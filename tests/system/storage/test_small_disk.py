@@ -1,0 +1,121 @@
+"""Stores on a small volume: records pass through it despite kills, and a full one can be trimmed and served."""
+
+import os
+import random
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.system import disk
+from tests.kit.mounts import in_mount_namespace, mount_tmpfs
+from tests.kit.procs import python
+from tests.kit.small_store import LAYOUTS
+
+pytestmark = pytest.mark.needs("root", "mount", "unshare")
+MEGABYTE = [b"x" * 100] * 10_000
+BOUND = 50_000_000
+
+WRITER = """
+import os, random, sys
+import kafkalite
+
+with kafkalite.connect(sys.argv[1], max_store_bytes=int(sys.argv[2])) as store:
+    readings, permanent = store.topic("readings", retention_bytes=10_000_000, key_index=True), store.topic("permanent")
+    keys = [b"%d" % number for number in range(10_000)]
+    while True:
+        for _ in range(10):
+            data = os.urandom(100_000)
+            readings.append_many([data[at : at + 100] for at in range(0, 100_000, 100)], keys=random.sample(keys, 1000))
+        for key in random.sample(keys, 50):
+            readings.append(os.urandom(100), key=key)
+        offset = permanent.end_offsets()[0]
+        permanent.append(b"%d" % offset)
+        print(readings.end_offsets()[0], offset + 1, flush=True)
+"""
+
+
+def fill_up(volume: Path) -> None:
+    """Let another program take all the space that is left."""
+    with (volume / f"ballast-{len(os.listdir(volume))}").open("wb", buffering=0) as file:  # noqa: PTH208
+        if free := disk.free_bytes(volume):
+            os.posix_fallocate(file.fileno(), 0, free)
+
+
+@in_mount_namespace
+def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[str, int]:
+    mount_tmpfs(volume := tmp_path / "volume", "64000000")
+    path, chooser = volume / name, random.Random(seed)
+    records = kept = kills = used = length = 0
+    while records < megabytes * 10_000:
+        with python(WRITER, path, str(BOUND)) as writer:
+            for _ in range(chooser.randrange(1, 60)):
+                records, kept = map(int, writer.wait_for("").split())
+                used, length = max(used, shutil.disk_usage(volume).used), max(length, path.stat().st_size)
+            time.sleep(chooser.random() / 10)
+            writer.kill()
+        kills += 1
+    with kafkalite.connect(path) as store:
+        assert store.check().ok
+        assert [int(one.value) for one in store.topic("permanent").read()][:kept] == [*range(kept)]
+        offsets = [one.offset for one in store.topic("readings").read()]
+        assert offsets == [*range(offsets[0], offsets[-1] + 1)]
+        assert (len(offsets) > 90_000, offsets[-1] + 1 >= records) == (True, True)
+    return {"records": records, "kills": kills, "used": used, "length": length}
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+@pytest.mark.parametrize("megabytes", [pytest.param(1000, marks=pytest.mark.full)])
+def test_a_gigabyte_passes_through_a_bounded_store(tmp_path: Path, name: str, megabytes: int, seed: int) -> None:
+    found = pass_through(tmp_path, name, megabytes, seed)
+    print(found)
+    assert max(found["used"], found["length"]) <= BOUND
+
+
+@in_mount_namespace
+def without_a_bound(tmp_path: Path, name: str) -> None:
+    mount_tmpfs(volume := tmp_path / "volume", "24m")
+    with kafkalite.connect(volume / name, durability="none") as store:
+        readings = store.topic("readings", retention_bytes=3_000_000)
+        for _ in range(60):
+            readings.append_many(MEGABYTE)
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+def test_segments_are_sized_by_the_free_space(tmp_path: Path, name: str) -> None:
+    without_a_bound(tmp_path, name)
+
+
+@in_mount_namespace
+def on_a_full_disk(tmp_path: Path, name: str, is_own: bool) -> None:
+    mount_tmpfs(volume := tmp_path / "volume", "24m")
+    with kafkalite.connect(volume / name) as store:
+        first, second = store.topic("first"), store.topic("second", key_index=True)
+        for _ in range(3):
+            first.append_many(MEGABYTE)
+        if not is_own:
+            fill_up(volume)
+        with pytest.raises(kafkalite.StoreFullError, match="is full"):  # noqa: PT012  (until it is)
+            for number in range(1000):
+                second.append_many(MEGABYTE[:2000], keys=[b"%d %d" % (number, key) for key in range(2000)])
+        ends = second.end_offsets()
+    fill_up(volume)
+    with kafkalite.connect(volume / name) as store, kafkalite.serve(store, port=0) as server:
+        with kafkalite.connect(f"kafka://{server.bootstrap}") as remote:
+            assert remote.topic("second").end_offsets() == ends
+            fill_up(volume)
+            remote.topic("first").delete_records({0: 100})
+        fill_up(volume)
+        store.compact()
+        store.delete_topic("second")
+        store.delete_topic("first")
+        store.topic("first").append_many(MEGABYTE[:2000])
+        assert store.check().ok
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+@pytest.mark.parametrize("is_own", [True, False])
+def test_a_store_on_a_full_disk_is_served_trimmed_cleaned_and_emptied(tmp_path: Path, name: str, is_own: bool) -> None:
+    on_a_full_disk(tmp_path, name, is_own)
