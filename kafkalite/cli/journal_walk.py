@@ -51,11 +51,15 @@ class OpenJournal:
                 self.headers.pop()
             self.headers.append(header)
         self._successors = dict(pairwise(self.headers))
-        self._headless: list[Extent] = [extent for extent in extents if not extent.header]
-        if journal.segments.is_single_file:  # only the headers of other segments tell the number of a damaged one
-            missing = {segment.number_of(one.previous.position) for one in self.headers} - {0}
-            missing -= {one.number for one in self.headers}
-            self._headless += [one._replace(number=number) for one in self._headless for number in sorted(missing)]
+        numbers = {header.number for header in self.headers}
+        missing = {segment.number_of(header.previous.position) for header in self.headers} - numbers - {0}
+        likely = [*sorted(missing), max(numbers, default=0) + 1]
+        self._headless: list[Extent] = [
+            extent._replace(number=number)
+            for extent in extents
+            for number in (likely if extent.number == segment.UNKNOWN else [extent.number])
+            if not extent.header
+        ]
         self.size = sum(header.size for header in self.headers)
 
     def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | JournalDamage]:

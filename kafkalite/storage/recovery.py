@@ -140,12 +140,18 @@ class JournalScan:
         """Raise if a later frame says that the journal was durable beyond where its chain can be followed."""
         end = self.end.position
         later = [self._journal.search(max(end, header.start)) for header in headers]
-        later += [self._journal.search_headless(extent) for extent in self._unreachable]
-        for found in chain.from_iterable(later):
-            if found.durable > end:
+        later += [self._journal.search_headless(extent) for extent in self._unreachable if extent.number > 0]
+        witnesses = ((f"the frame at {found.position:#x}", found.durable) for found in chain.from_iterable(later))
+        unnumbered = (
+            (f"a frame after byte {extent.start} of the file", self._journal.claimed_durable(extent))
+            for extent in self._unreachable
+            if extent.number == segment.UNKNOWN
+        )
+        for witness, durable in chain(witnesses, unnumbered):
+            if durable > end:
                 raise CorruptRecordError(
                     f"segment {segment.number_of(end)} is damaged at byte {segment.byte_of(end)}, or the one after it "
-                    f"is: the frame at {found.position:#x} proves that data beyond it was acknowledged. Nothing was "
+                    f"is: {witness} proves that data beyond it was acknowledged. Nothing was "
                     "changed: restore a backup, or salvage the intact records with `kafkalite repair`"
                 )
 
@@ -558,5 +564,6 @@ def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
     header = journal.next_header(size, era, *scan.end, number=number)
     journal.begin_segment(header)
     journal.flush(header.start, header.start)
-    journal.remove({extent.number for extent in extents} - {known.number for known, _ in scan.entered})
+    unused = {extent.number for extent in extents} - {known.number for known, _ in scan.entered}
+    journal.remove([*unused, segment.FREE])  # a copy of a single file may have no holes
     return header

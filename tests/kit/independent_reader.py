@@ -17,6 +17,7 @@ import zstandard
 hash64 = xxhash.xxh3_64_intdigest
 BATCH_KIND, END_KIND, COMMIT, RELOCATED, MUST_UNDERSTAND = 1, 2, 1, 2, 128
 LOG_APPEND_TIME, CONTROL, NATIVE, ZSTD = 8, 32, 107, 4
+UNKNOWN = 2**32
 Boundary = tuple[int, int]
 
 
@@ -59,7 +60,7 @@ def segment(data: bytes, at: int, store_id: bytes) -> Segment | None:
 
 
 def segments(path: Path, store_id: bytes) -> Iterator[Segment]:
-    """All of them; what has no valid header under the number that it would have."""
+    """All of them; what has no valid header under the number that it would have, if that is known."""
     for file in path.glob("*.segment"):
         data = file.read_bytes()
         whole = segment(data, 0, store_id) or Segment(data, int(file.stem), (0, 0), (0, 0), False)
@@ -77,7 +78,7 @@ def segments(path: Path, store_id: bytes) -> Iterator[Segment]:
             gap = at + len(found.data)
         at = gap if found else at + 4096
     for headless in [*gaps, data[gap:]]:
-        yield Segment(headless, max(numbers) + 1, (0, 0), (0, 0), False)
+        yield Segment(headless, UNKNOWN, (0, 0), (0, 0), False)
 
 
 def frame(data: bytes, at: int, number: int) -> Frame | None:
@@ -138,8 +139,12 @@ def frames(path: list[Segment], others: list[Segment], seal: Boundary | None) ->
             raise Damaged(f"followed to {at}, not to {bound}")
     for one in [] if seal else [path[-1], *(other for other in others if other.number > path[-1].number)]:
         for place in range(at[0] & 0xFFFFFFFF if one is path[-1] else 96, len(one.data), 8):
-            if (witness := frame(one.data, place, one.number)) and witness.durable > at[0]:
-                raise Damaged(f"{witness.durable} was on disk, followed to {at[0]}")
+            if one.data[place : place + 4] != b"klfr" or not (
+                one.number == UNKNOWN or frame(one.data, place, one.number)
+            ):
+                continue
+            if (durable := int.from_bytes(one.data[place + 16 : place + 24])) > at[0]:
+                raise Damaged(f"{durable} was on disk, followed to {at[0]}")
 
 
 def kafka_records(data: bytes, count: int) -> Iterator[tuple[Any, ...]]:

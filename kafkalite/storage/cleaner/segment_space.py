@@ -80,15 +80,19 @@ class FreedSpace(NamedTuple):
 # Decisions
 
 
-def worth_moving(sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float) -> set[int]:
+def worth_moving(
+    sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float, slack: int | None = None
+) -> set[int]:
     """Return the segments whose live batches should be copied, so that they can be freed: those with fewest live bytes
     first.
 
     These are the segments with almost no live data, and more as necessary until `min_live_ratio` of the disk space
     is live. One segment is not counted: the oldest one of a topic with a retention limit soon becomes free on its own.
+    With `slack`, that many bytes are not counted instead.
     """
     used = sum(sizes[number] for number in live)
-    most = sum(live.values()) / min_live_ratio + max(sizes.values(), default=0) if min_live_ratio else used
+    slack = max(sizes.values(), default=0) if slack is None else slack
+    most = sum(live.values()) / min_live_ratio + slack if min_live_ratio else used
     chosen = set()
     for number in sorted(live, key=lambda number: live[number] / sizes[number]):
         share = live[number] / sizes[number]
@@ -155,7 +159,7 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     usage, is_complete = _usage(engine, end), True
     if not engine.is_following:
         ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
-        moving = worth_moving(usage.sizes, usage.live, ratio)
+        moving = worth_moving(usage.sizes, usage.live, ratio, engine.space.segment_limit() if is_short else None)
         if moving:
             is_complete = _relocate(engine, {number: usage.live[number] for number in moving})
             usage = _usage(engine, end)

@@ -305,15 +305,21 @@ class Journal:
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
-        file = (
-            self.segments.root.file()
-            if self.segments.is_single_file
-            else self.segments.open(extent.number, write=False)[2]
-        )
-        fd = file.fd
-        size = min(extent.size, max(0, disk.file_size(fd) - extent.start))
-        data = disk.map_read_only(fd, extent.start, size) if size else b""
-        return valid_frames(data, extent.number)
+        return valid_frames(self._headless(extent), extent.number)
+
+    def claimed_durable(self, extent: Extent) -> int:
+        """Return the highest `durable` of what look like frames in a range. Verifying them takes its number."""
+        data, at, durable = self._headless(extent), -1, 0
+        while (at := disk.find(data, frame.MAGIC, at + 1)) >= 0 and at + frame.HEADER_SIZE <= len(data):
+            if not at % frame.ALIGNMENT:
+                durable = max(durable, frame.HEAD.unpack_from(data, at)[6])
+        return durable
+
+    def _headless(self, extent: Extent) -> memoryview | bytes:
+        segments = self.segments
+        file = segments.root.file() if segments.is_single_file else segments.open(extent.number, write=False)[2]
+        size = min(extent.size, max(0, disk.file_size(file.fd) - extent.start))
+        return disk.map_read_only(file.fd, extent.start, size) if size else b""
 
     # Lifecycle
 

@@ -73,6 +73,7 @@ def replace(place: Place, kept: Place, release: Callable[[], object]) -> None:
             disk.rename_new(place.path, kept.path)
             if not place.is_directory and place.index.exists():
                 disk.rename(place.index, kept.index)
+                disk.unlink(place.reserve)
         except Exception:
             with contextlib.suppress(KafkaliteError, OSError):  # then the next process does it
                 _complete(place)

@@ -420,10 +420,8 @@ class SingleFileSegments:
         self.root = Root(file, fd, lambda fd: disk.link_count(fd) > 0)
 
     def extents(self) -> list[Extent]:
-        """A range with a damaged header gets the number that the next segment would have."""
-        ranges = [one for one in self._ranges() if one.number != FREE]
-        following = max((one.number for one in ranges if one.header), default=0) + 1
-        return sorted(one._replace(number=following) if one.number == UNKNOWN else one for one in ranges)
+        """A range with a damaged header has the number `UNKNOWN`."""
+        return sorted(one for one in self._ranges() if one.number != FREE)
 
     def _ranges(self) -> list[Extent]:
         file, changes = self.root.file(), None

@@ -505,7 +505,9 @@ def _check_files(place: Place, journal: Journal, report: Report) -> None:
         report.problems.append(str(error))
         return
     for extent in extents:
-        if extent.header is None:
+        if extent.number == segment.UNKNOWN:
+            report.notes.append(f"the {extent.size} bytes from byte {extent.start} of the file belong to no segment")
+        elif extent.header is None:
             report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
     if place.is_directory:
         ours = {

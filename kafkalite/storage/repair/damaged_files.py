@@ -177,6 +177,7 @@ def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterato
             tries -= anchor is None
             if anchor and anchor[0] not in dict(anchors):
                 anchors.append(anchor)
+                at -= 1  # read it again, and skip its value
         else:
             at = at + frame.padded_size(found.length) - 1
     anchors = anchors or [(hints[0], 0)]

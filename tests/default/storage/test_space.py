@@ -14,7 +14,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.config import MIB
 from kafkalite.errors import ConfigError
 from kafkalite.storage import space
-from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, reboot
@@ -150,14 +149,13 @@ def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: 
     assert size_of(path) <= BOUND
 
 
-def test_a_checkpoint_counts_and_gives_way(store: kafkalite.Store, path: Path) -> None:
+def test_a_checkpoint_gives_way_to_records(store: kafkalite.Store, path: Path) -> None:
     topic, engine = store.topic("t"), engine_of(store)
     engine._take_checkpoint()
     assert resolve(path).checkpoint.exists()
     with bounded(path):
         fill(lambda _: topic.append(VALUE))
-        engine._take_checkpoint()
-    assert not checkpoint.restore(resolve(path))
+    assert not resolve(path).checkpoint.exists()
 
 
 def test_the_bound_can_be_raised_and_removed_in_a_full_store(store: kafkalite.Store) -> None:

@@ -1,6 +1,6 @@
 """Stores on a small volume: records pass through it despite kills, and a full one can be trimmed and served."""
 
-import os
+import contextlib
 import random
 import shutil
 import time
@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.system import disk
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import python
 from tests.kit.small_store import LAYOUTS
@@ -39,9 +38,9 @@ with kafkalite.connect(sys.argv[1], max_store_bytes=int(sys.argv[2])) as store:
 
 def fill_up(volume: Path) -> None:
     """Let another program take all the space that is left."""
-    with (volume / f"ballast-{len(os.listdir(volume))}").open("wb", buffering=0) as file:  # noqa: PTH208
-        if free := disk.free_bytes(volume):
-            os.posix_fallocate(file.fileno(), 0, free)
+    with (volume / "ballast").open("ab", buffering=0) as file, contextlib.suppress(OSError):
+        while True:
+            file.write(bytes(65_536))
 
 
 @in_mount_namespace

@@ -175,7 +175,7 @@ def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
         stream.seek(superblock.SIZE + FIRST_SIZE + 20)
         stream.write(b"\xff")
     assert [(extent.number, extent.header is None) for extent in segments.extents()] == [
-        (1, False), (3, False), (4, True),
+        (segment.UNKNOWN, True), (1, False), (3, False),
     ]  # fmt: skip
 
 

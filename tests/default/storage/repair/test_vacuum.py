@@ -54,7 +54,7 @@ def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
     assert report.bytes_after < before / 2
     verify_store(path)
     assert {one.name for one in tmp_path.iterdir()} <= {
-        f"s.klite{end}" for end in ("", "-index", "-index-lock", "-index-reserve", "-run")
+        f"s.klite{end}" for end in ("", "-index", "-index-lock", "-run")
     }
 
 
