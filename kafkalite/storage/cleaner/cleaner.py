@@ -63,8 +63,6 @@ from kafkalite.system.locks import CleanerLock
 THREAD: Final = "kafkalite-cleaner"
 RETRY_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
-PAUSE_FACTOR: Final = 9
-"""A cleaning that is not yet due waits at least this many times the duration of the last one."""
 MAX_INLINE_ROWS: Final = 100_000
 """Maximum number of index rows to process while a caller waits: a few tenths of a second."""
 SWEEPS: Final = 16
@@ -111,7 +109,6 @@ class Cleaner:
         """By topic and partition, the starts that retention has set since the offsets were last swept."""
         self._was_blocked = False
         self._exhausted_at = 0
-        self._paused_until = 0.0
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -129,9 +126,8 @@ class Cleaner:
         self._thread.after(0, then)
 
     def clean_for_space(self) -> None:
-        """Clean early, because the journal needs another segment. This takes at most a tenth of all time."""
-        if clock.monotonic() >= self._paused_until:
-            self._thread.after(0, self._run_if_any_expires)
+        """Clean early, because the journal needs another segment."""
+        self._thread.after(0, self._run_if_any_expires)
 
     def _run_if_any_expires(self) -> None:
         """Clean only if records may have expired; otherwise the gain does not justify slowing down appends."""
@@ -192,7 +188,6 @@ class Cleaner:
         engine = self._engine()
         if engine is None or not engine.is_open:
             return
-        started = clock.monotonic()
         try:
             self.clean(timeout=0)
         except (StoreBusyError, ClosedError):
@@ -201,9 +196,6 @@ class Cleaner:
             log().warning("%s could not be cleaned: %s", engine.place.path, str(error))
         except Exception:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned again)
             log().exception("%s could not be cleaned", engine.place.path)
-        finally:
-            ended = clock.monotonic()
-            self._paused_until = ended + PAUSE_FACTOR * (ended - started)
 
     # The steps
 
