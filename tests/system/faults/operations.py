@@ -10,12 +10,15 @@ from dataclasses import dataclass
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import KafkaliteError, OffsetConflictError
-from kafkalite.storage.journal.segment import BYTE_MASK
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT
 from tests.default.storage.kit import batch
+from tests.kit.imitation import imitation
 from tests.system.faults.world import TOPIC, World
 
 FILLING = 48 * 1024
 ROOM = 64 * 1024
+SCRATCH = "scratch"
 
 
 @dataclass(frozen=True)
@@ -118,6 +121,25 @@ def prepare_spare(world: World) -> None:
     world.tasks.run()
 
 
+def fill_scratch(world: World) -> None:
+    """Two segments of values that imitate segments, in a topic that is about to be deleted."""
+    world.ensure_open()
+    scratch, engine = world.store.topic(SCRATCH), engine_of(world.store)
+    last = (engine.positions().tail >> NUMBER_SHIFT) + 2
+    while engine.positions().tail >> NUMBER_SHIFT < last:
+        world.notes.commits.append([value := imitation(world.store, TOPIC, FILLING)])
+        scratch.append(value)
+    fill(world, prepared=False)
+
+
+def reuse(world: World) -> None:
+    """Free those segments, and begin the next one in their space."""
+    if SCRATCH in world.store.topics():
+        world.store.delete_topic(SCRATCH)
+    cleaner_of(engine_of(world.store)).clean()
+    roll(world)
+
+
 def flush(world: World) -> None:
     append(world)
     world.store.flush()
@@ -211,6 +233,7 @@ WORKS = (
     Work("roll", roll, lambda world: fill(world, prepared=True)),
     Work("roll unprepared", roll, lambda world: fill(world, prepared=False)),
     Work("prepare", prepare_spare, lambda world: fill(world, prepared=False)),
+    Work("reuse", reuse, fill_scratch, levels=("commit", "none")),
     Work("flush", flush),
     Work("flush later", flush_later, levels=("interval",)),
     Work("change durability", change_durability),

@@ -49,7 +49,7 @@ Span = tuple[Path, int, int]
 
 def covered(path: Path) -> list[Span]:
     """The headers and frames of the journal, without what no checksum covers."""
-    spans = [(extent, 0, segment.HEADER_SIZE - 8) for extent in (one.number for one in extents_of(path))]
+    spans = [(extent, 0, segment.LINK_AT) for extent in (one.number for one in extents_of(path))]
     frames = [(one.position >> 32, one.position & 0xFFFFFFFF, _size(one)) for one in frames_of(path)]
     return [(*where(path, number << 32 | at), size) for number, at, size in [*spans, *frames]]
 
@@ -59,12 +59,12 @@ def _size(found: Frame) -> int:
 
 
 def uncovered(path: Path) -> list[Span]:
-    """Padding, the last 8 bytes of each segment's header, and the unused end of each segment."""
+    """Padding, the empty link in each segment's header, and the unused end of each segment."""
     spans = []
     for extent in extents_of(path):
         first = extent.number << 32
         own = [one for one in frames_of(path) if one.position >> 32 == extent.number]
-        spans.append((*where(path, first | 88), 8))
+        spans.append((*where(path, first | segment.LINK_AT), segment.HEADER_SIZE - segment.LINK_AT))
         spans += [(*where(path, one.position + _size(one)), -one.length % 8) for one in own]
         end = own[-1].end & segment.BYTE_MASK
         spans.append((*where(path, first | end), extent.size - end))
@@ -119,7 +119,7 @@ def one_bit(at: int) -> range:
 
 def some_bits(at: int) -> range:
     """A bit in every ninth byte: each byte of a word, each bit, in turn."""
-    return range(at // 9 % 8, at // 9 % 8 + 1) if at % 9 == 0 or at % 4096 in range(88, 96) else range(0)
+    return range(at // 9 % 8, at // 9 % 8 + 1) if at % 9 == 0 or at % 4096 in range(72, 96) else range(0)
 
 
 # Without an index
