@@ -628,8 +628,8 @@ def close_store(
                 opened.environment.close()
         raise
     finally:
-        opened.page.close()
         opened.journal.close()
+        opened.page.close()
         disk.close(opened.fd)
 
 

@@ -369,7 +369,7 @@ def _unlink_before(journal: Journal, kept: Header, dead: Collection[int], retain
         end = kept.previous
         while (number := segment.number_of(end.position)) in dead:
             end = journal.header(number).previous
-        if end != kept.previous:
+        if end != kept.previous or kept.link:  # an interrupted cleaning may not have flushed it
             journal.link(kept, end)
         if number not in retained:
             return

@@ -165,9 +165,10 @@ class Journal:
     def link(self, header: Header, end: JournalEnd) -> None:
         """Write durably that the segments between `end` and this one no longer count."""
         data = header._replace(link=end).encode_link()
-        self.write(segment.position_of(header.number, segment.LINK_AT), [data], len(data))
-        fd, _, _held = self.segments.open(header.number, write=True)
-        disk.flush(fd)
+        with disk.translated(f"cannot write the header of segment {header.number}"):
+            self.write(segment.position_of(header.number, segment.LINK_AT), [data], len(data))
+            fd, _, _held = self.segments.open(header.number, write=True)
+            disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
         """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
@@ -335,8 +336,9 @@ class Journal:
         self._changes = self.segments.changes = changes
 
     def close(self) -> None:
-        """Close all files. Threads that still read continue with the maps that they hold."""
+        """Close all files. Threads that still read get `ClosedError`."""
         self.segments.root.close()
+        self.share(memoryview(bytearray(b"\xff" * 8)).cast("Q"))  # the shared page is closed next
         self._release()
 
     def _release(self) -> None:

@@ -442,6 +442,21 @@ def test_a_snapshot_with_freed_segments_between_live_ones(site: Site) -> None:
     site.assert_restores()
 
 
+def test_a_restored_store_has_none_of_the_segments_that_were_freed_since_the_snapshot(site: Site, path: Path) -> None:
+    uploader, restored = site.uploader(), path.with_stem("bounded")
+    for _ in range(6):
+        site.append(5, 100_000)
+        uploader.sync()
+        site.delete_all()
+    uploader.sync()
+    assert len(site.names("generations")) == 1
+    restore(site.url, restored)
+    assert sum(one.stat().st_size for one in ([restored] if restored.is_file() else restored.glob("*.segment"))) < (
+        4 * SEGMENT
+    )
+    site.assert_restores()
+
+
 def test_the_log_continues_during_a_periodic_snapshot(site: Site, manual_clock: ManualClock) -> None:
     uploader, puts = site.uploader(), []
     site.append(10, 100_000)

@@ -8,10 +8,11 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import CorruptRecordError
+from kafkalite.errors import CorruptRecordError, StoreFailedError
 from kafkalite.formats.records import native
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.journal import frame, segment
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import FIRST_SIZE, UNIT
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, copied, extents_of, flip, frames_of, values
@@ -90,6 +91,28 @@ def test_a_damaged_link_is_reported_and_repaired(open_store: Open, path: Path, t
         kafkalite.connect(damaged)
     kafkalite.repair(damaged)
     assert values(open_store(damaged)) == expected
+
+
+def test_a_link_whose_flush_failed_is_written_again_before_anything_is_freed(
+    open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = open_store(path, segment_bytes=FIRST_SIZE)
+    clicks, steps = store.topic("clicks", retention_bytes=1), list[str]()
+    for _ in range(4):
+        clicks.append(bytes(200_000))
+    link = Journal.link
+
+    def fail(self: Journal, header: segment.Header, end: segment.JournalEnd) -> None:
+        steps.append("link")
+        link(self, header, end)
+        if len(steps) == 1:
+            raise StoreFailedError("the flush failed")
+
+    monkeypatch.setattr(Journal, "link", fail)
+    with pytest.raises(StoreFailedError):
+        store.compact()
+    assert store.compact().freed_bytes
+    assert steps == ["link", "link"]
 
 
 def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
