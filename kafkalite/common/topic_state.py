@@ -6,6 +6,7 @@
 import re
 import weakref
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 from kafkalite import config
@@ -147,7 +148,7 @@ class TopicStates:
 def log_ids_of(extents: Sequence[Sequence[int]]) -> Sequence[int]:
     """Return the log of each partition, given a topic's extents."""
     ranges = [range(first, first + count) for first, count in extents]
-    return ranges[0] if len(ranges) == 1 else [log_id for some in ranges for log_id in some]
+    return ranges[0] if len(ranges) == 1 else list(chain.from_iterable(ranges))
 
 
 def require_key_index(topic: TopicState) -> None:

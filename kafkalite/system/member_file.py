@@ -21,7 +21,7 @@ Member files are volatile. They survive if all processes are killed, but not a c
 """
 
 import contextlib
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -187,9 +187,9 @@ class MemberFiles:
         name = file_name(member_id)
         return name in self.own or disk.is_locked(self._fd, _byte(name))
 
-    def dead(self) -> set[str]:
+    def dead(self, among: Iterable[str] | None = None) -> set[str]:
         """Return the names of members whose processes have exited, and that are neither removed nor away."""
-        exited = [name for name in self.names() if not self.is_alive(name)]
+        exited = [name for name in (self.names() if among is None else among) if not self.is_alive(name)]
         return {name for name in exited if (file := self.find(name)) is not None and file.words[HEARTBEAT]}
 
     def beat(self) -> None:

@@ -1,5 +1,6 @@
 """Background work and long-lived objects do not pay for topics and records that they do not use."""
 
+import contextlib
 import gc
 import re
 from collections.abc import Callable
@@ -80,6 +81,16 @@ def test_a_pattern_follows_topics_that_are_deleted_and_created_again(store: Stor
             group.poll(timeout=1)
             group.poll(timeout=1)
             assert [one.topic for one in group.assignment] == expected
+
+
+def test_describing_a_group_does_not_check_the_members_of_others(store: Store) -> None:
+    with contextlib.ExitStack() as stack:
+
+        def join_others() -> None:
+            for _ in range(20):
+                stack.enter_context(store.consumer_group(unique("g"), "other")).join()
+
+        assert_unaffected(partial(store.admin.groups, "billing"), join_others)
 
 
 def test_deleting_a_topic_removes_only_its_offsets(store: Store) -> None:

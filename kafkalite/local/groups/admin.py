@@ -66,7 +66,7 @@ def list_groups(engine: Engine, is_wanted: Callable[[str], bool] | None = None) 
 def describe_group(engine: Engine, group_id: str) -> GroupInfo:
     """Describe one group. Raises `GroupNotFoundError` or `InvalidGroupIdError`."""
     check_group_id(group_id)
-    try_remove_dead(engine)
+    try_remove_dead(engine, group_id)
     if not engine.read(lambda snapshot: _exists(snapshot, group_id)):
         raise group_not_found(group_id)
     return _info(engine, group_id)
@@ -115,7 +115,7 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
     outside of its partition.
     """
     check_group_id(group_id)
-    remove_dead(engine)
+    remove_dead(engine, group_id)
     _check_offsets(engine, offsets)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
@@ -164,7 +164,7 @@ def delete_group(engine: Engine, group_id: str) -> None:
     Raises `GroupNotFoundError`, `GroupNotEmptyError`.
     """
     check_group_id(group_id, may_be_empty=True)
-    remove_dead(engine)
+    remove_dead(engine, group_id)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
@@ -232,7 +232,7 @@ def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[Top
     A share group loses its delivery state for them. Raises `GroupNotFoundError` or `GroupNotEmptyError`.
     """
     check_group_id(group_id)
-    remove_dead(engine)
+    remove_dead(engine, group_id)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
@@ -251,7 +251,7 @@ def delete_unsubscribed_offsets(
     engine: Engine, group_id: str, topic_partitions: Collection[TopicPartition]
 ) -> set[str]:
     """Delete a group's offsets, except in topics to which a member of a consumer group subscribes. Return those."""
-    remove_dead(engine)
+    remove_dead(engine, group_id)
     subscribed: set[str] = set()
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
@@ -280,17 +280,20 @@ def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list
 # Helpers
 
 
-def remove_dead(engine: Engine) -> None:
-    """Remove the members of processes that died, and commit the offsets that they had confirmed."""
+def remove_dead(engine: Engine, *group_ids: str) -> None:
+    """Remove the members of processes that died, and commit the offsets that they had confirmed.
+
+    With `group_ids`, only those groups are checked.
+    """
     if not engine.is_read_only:
-        heartbeat_service(engine).remove_dead_members()
+        heartbeat_service(engine).remove_dead_members(group_ids=group_ids)
 
 
-def try_remove_dead(engine: Engine) -> None:
+def try_remove_dead(engine: Engine, *group_ids: str) -> None:
     """Like `remove_dead`, but skip it if the write lock is busy. Descriptions omit dead members anyway."""
     if not engine.is_read_only:
         with contextlib.suppress(StoreBusyError):
-            heartbeat_service(engine).remove_dead_members(DESCRIBE_TIMEOUT)
+            heartbeat_service(engine).remove_dead_members(DESCRIBE_TIMEOUT, group_ids=group_ids)
 
 
 def _info(engine: Engine, group_id: str) -> GroupInfo:

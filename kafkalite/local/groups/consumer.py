@@ -59,7 +59,7 @@ class LocalMember:
     def _join(self) -> None:
         subscription = self._config.subscription
         is_passive = self._auto_commits and not self._listener.has_callbacks
-        heartbeat_service(self._engine).remove_dead_members()
+        heartbeat_service(self._engine).remove_dead_members(group_ids=[self.group_id])
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:
             membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)

@@ -26,6 +26,7 @@ from typing import Final
 
 from kafkalite.common.operation import Append
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
+from kafkalite.formats.codec.internal_records import MAX_GROUP_ID_SIZE
 from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
@@ -238,12 +239,16 @@ class HeartbeatService:
             self._remove({name}, lambda member_id: Fence(member_id, reason))
         return silent < quiet_ms
 
-    def remove_dead_members(self, timeout: float = DEFAULT_TIMEOUT) -> None:
+    def remove_dead_members(self, timeout: float = DEFAULT_TIMEOUT, *, group_ids: Sequence[str] = ()) -> None:
         """Remove all members whose processes have exited, and commit the offsets that they had confirmed.
 
-        A joining member calls this first, and so can take over their partitions.
+        A joining member calls this first, and so can take over their partitions. With `group_ids`, this does nothing
+        unless one of those consumer groups has such a member.
         """
         files = self.engine.member_files
+        valid = (one for one in group_ids if len(one.encode()) <= MAX_GROUP_ID_SIZE)
+        if group_ids and not any(files.dead(self.engine.read(member_names, one)) for one in valid):
+            return
         if dead := files.dead():
             for name in dead - self._remove(dead, Gone, timeout):
                 files.remove(name)  # a member of a share group, or one killed while it joined or left

@@ -31,7 +31,7 @@ KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}
 
 async def consumer_group_describe(request: ConsumerGroupDescribeRequest, call: Call) -> ConsumerGroupDescribeResponse:
     """Describe the groups, with a result for each group."""
-    await call.run(try_remove_dead, call.broker.engine)
+    await call.run(try_remove_dead, call.broker.engine, *request.group_ids)
     groups = await call.run(lambda: [_described(group_id, call) for group_id in request.group_ids])
     for group in groups:
         if request.include_authorized_operations and not group.error_code:

@@ -34,7 +34,7 @@ from kafkalite.system.loop.threads import SCANS
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
     """Describe the groups. Before version 6 an unknown group is `Dead`, which is not an error."""
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
-    await call.run(try_remove_dead, call.broker.engine)
+    await call.run(try_remove_dead, call.broker.engine, *request.groups)
     found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
     if request.include_authorized_operations:
         for group in found:

@@ -80,23 +80,31 @@ def folded(name: bytes) -> bytes:
 def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
     """Set rows, or delete those whose value is None, and update the secondary rows."""
     amounts: _Amounts = {}
-    queues: set[bytes] = set()
+    queues: dict[bytes, int] = {}  # those whose first due time may change, each with the change of its length
+
+    def touch(queue: bytes) -> None:
+        if queue not in queues:
+            queues[queue] = 0
+            _count(amounts, _first_due(transaction, queue), -1)
+
     for key, value in rows:
-        if key.startswith(_SOURCES):
-            old = index.get(transaction, key)
-            if old is None or value is None or key.startswith(_BY_VALUE):
-                for version, sign in ((old, -1), (value, 1)):
-                    if version is not None:
-                        _count(amounts, _contributions(key, version), sign)
-                        if (queue := _queue_of(key, version)) and queue not in queues:
-                            queues.add(queue)
-                            _count(amounts, _first_due(transaction, queue), -1)
+        if key.startswith(_SCHEDULED):  # they come by the thousand
+            touch(queue := key[2 : -SUFFIX.size])
+            queues[queue] += -transaction.delete(key) if value is None else transaction.replace(key, value) is None
+            continue
+        old = index.get(transaction, key)
+        if key.startswith(_BY_VALUE if old is not None and value is not None else _SOURCES):
+            for version, sign in ((old, -1), (value, 1)):
+                if version is not None:
+                    _count(amounts, _contributions(key, version), sign)
+                    if key.startswith(TOPICS):
+                        touch(_SCHEDULED[2:] + key[1:] + b"\0" + msgpack.unpackb(version)["id"])
         if value is None:
             transaction.delete(key)
         else:
             transaction.put(key, value)
-    for queue in queues:
-        _count(amounts, _first_due(transaction, queue), 1)
+    for queue, added in queues.items():
+        _count(amounts, [(SCHEDULED_COUNT + queue, added), *_first_due(transaction, queue)], 1)
     if amounts:
         _add(transaction, amounts)
 
@@ -171,13 +179,6 @@ def _assigned(key: bytes, value: bytes) -> list[bytes]:
     from kafkalite.formats.codec.internal_records import decode  # noqa: PLC0415  (rarely used)
 
     return [topic.topic_id for topic in getattr(decode(key[1], key[2:], value), "initialized_topics", ())]
-
-
-def _queue_of(key: bytes, value: bytes) -> bytes:
-    """Return the queue (`storage.delayed`) whose first due time depends on a primary row, or nothing."""
-    if key.startswith(TOPICS):
-        return _SCHEDULED[2:] + key[1:] + b"\0" + bytes(msgpack.unpackb(value)["id"])
-    return key[2 : -SUFFIX.size] if key.startswith(_SCHEDULED) else b""
 
 
 def _first_due(transaction: lmdb.Transaction, queue: bytes) -> Iterator[tuple[bytes, int]]:
