@@ -3,7 +3,7 @@
 import contextlib
 from itertools import groupby
 
-from kafkalite.errors import UnknownTopicError
+from kafkalite.errors import InvalidTopicError, UnknownTopicError
 from kafkalite.protocol.apis.describe_log_dirs import (
     DESCRIBE_LOG_DIRS,
     DescribeLogDirsPartition,
@@ -32,7 +32,7 @@ def _handle(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsRespo
     found = admin.partition_stats() if request.topics is None else []
     wanted = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
     for name in sorted({name for name, _ in wanted}):
-        with contextlib.suppress(UnknownTopicError):
+        with contextlib.suppress(UnknownTopicError, InvalidTopicError):
             found += [one for one in admin.partition_stats(name) if (name, one.partition) in wanted]
     topics = [
         DescribeLogDirsTopic(
