@@ -158,7 +158,7 @@ DECODERS: dict[str, Callable[[bytes], object]] = {
 SEEDS = [
     *map(whole, BATCHES),
     *(sealed.payload for sealed in BATCHES),
-    segment.Header(bytes(16), 1, 4096, 0, 0, 0, 0).encode(),
+    segment.Header(bytes(16), 1, 4096, 0, 0, 0, 0).encode().ljust(segment.HEADER_SIZE, b"\0"),
     frame.encode_end(5, 6, 7)[0],
     zstd(1000), CLAIM, DEEP,
     b'{"id": 1, "lines": ["a"]}', b"[[1, 2]]", b"null", b"[" * 5000, b"1" * 5000, b"\xff\xfe",
@@ -323,7 +323,7 @@ def test_a_size_in_a_segment_header_that_is_absurd(tmp_path: Path) -> None:
     file = tmp_path / "s" / f"{1:020d}.segment"
     header = segment.decode_header(file.read_bytes())
     assert header is not None
-    for size in (0, 1, 95, 4097, 2**40, 2**63, 2**64 - 1):
+    for size in (0, 1, 95, 4097, 2**31, 2**32 - 4096, 2**32 - 1):
         with damage.overwrite(file, 0, header._replace(size=size).encode()):
             resolve(truth.path).index.rename(tmp_path / "kept")
             said = forked(lambda: str(small_store.derive(truth.path)))
