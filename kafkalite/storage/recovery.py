@@ -80,6 +80,7 @@ class JournalScan:
         self._path = path.headers
         self._unreachable = path.unreachable
         self._must_end = end
+        self._has_rolled = False
         self.entered: list[tuple[Header, int]] = []
         self.end = JournalEnd(self._path[0].start, self._path[0].checksum)
         self.durable = end.position if end else 0
@@ -97,7 +98,7 @@ class JournalScan:
                 self.end = bound
                 self.entered.append((header, bound.position))
                 continue
-            self.end = JournalEnd(header.start, header.checksum)
+            self.end, self._has_rolled = JournalEnd(header.start, header.checksum), False
             yield from self._segment(bound)
             self.entered.append((header, self.end.position))
             if bound is not None and self.end != bound:
@@ -115,6 +116,8 @@ class JournalScan:
                 return
         if self._must_end is None:
             self._search(self._path[-1:])
+            if self._has_rolled and self._journal.segments.is_single_file:
+                _check_has_no_gap(self._journal.segments.extents())
 
     def _segment(self, bound: JournalEnd | None) -> Iterator[Frame]:
         group: list[Frame] = []
@@ -125,7 +128,7 @@ class JournalScan:
             group.append(found)
             if found.is_commit:
                 self.end = JournalEnd(found.end, found.chain)
-                self.durable = max(self.durable, found.durable)
+                self.durable, self._has_rolled = max(self.durable, found.durable), found.kind == frame.END
                 if self.pending_start is None:
                     yield from (one for one in group if one.kind == frame.BATCH)
                 self._check_start()
@@ -179,6 +182,17 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
         f"segment {era_segment}, with which the journal's era began, is missing or damaged, or one between it and the "
         "newest: restore it, or a backup, or salvage the intact records with `kafkalite repair`"
     )
+
+
+def _check_has_no_gap(extents: Sequence[Extent]) -> None:
+    """The newest segment of a single file has ended. Check that the next one is not missing because of damage."""
+    last = max(extent.start for extent in extents)
+    for gap in extents:
+        if gap.number == segment.UNKNOWN and gap.start < last:
+            raise CorruptRecordError(
+                f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment "
+                "follows them: the header was damaged or misplaced. Nothing was changed: restore a backup"
+            )
 
 
 def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> list[Header] | None:

@@ -453,8 +453,7 @@ class SingleFileSegments:
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         """Take the beginning of the first free run that is long enough, or else extend the file.
 
-        The placeholder of the rest covers no more than the free range that it is in. So whichever of these writes
-        survive a power failure, no placeholder ever covers a segment.
+        The steps are flushed in order, so that after a power failure every range but the last still has a header.
         """
         file = self.root.verified()
         ranges = self._ranges()
@@ -471,7 +470,10 @@ class SingleFileSegments:
                 for one in ranges:
                     if one.start < end < one.start + one.size:
                         self._write_placeholder(file.fd, FREE, end, one.start + one.size)
+                        disk.flush(file.fd)
                 self._write_placeholder(file.fd, number, start, end)
+                if any(start < one.start < end for one in ranges):
+                    disk.flush(file.fd)
                 if not zeros and start + UNIT < length:
                     _zero(file.fd, start, min(end, length))
                 (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start + HEADER_SIZE, end)
