@@ -137,16 +137,16 @@ def reuse(scribe: ScenarioWriter) -> None:
     """Ranges freed, joined, split and reused beside a permanent topic. The values imitate later segments."""
     scribe.create_topic("kept", 1)
     scribe.append("kept", 0, b"kept " * 1000)
+    starts: dict[int, int] = {}
     for sizes in ((9000, 9000, 20_000), (5000, 14_000, 9000, 9000), (30_000, 5000)):
         scribe.create_topic("t", 1)
         for size in sizes:
             scribe.append("t", 0, imitation(scribe.store, "kept", size))
+            starts |= {one.number: one.start for one in engine_of(scribe.store).journal.segments.extents()}
         scribe.delete_topic("t")
         scribe.clean()
         scribe.append("kept", 0, b"%d" % len(sizes))
-    segments = engine_of(scribe.store).journal.segments
-    starts = [extent.start for extent in segments.extents()]
-    assert not segments.is_single_file or starts != sorted(starts), "no range was reused"
+    assert len(set(starts.values())) < len(starts), "no range was reused"
 
 
 def checkpoints(scribe: ScenarioWriter) -> None:

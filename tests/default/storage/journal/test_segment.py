@@ -111,7 +111,9 @@ def test_prepared_segment_is_zeroed_and_has_no_header(segments: Segments) -> Non
     segments.prepare(1, FIRST_SIZE, zeros=True)
     assert [extent for extent in segments.extents() if extent.header] == []
     fd, start, _held = segments.open(1, write=False)
-    assert disk.read(fd, FIRST_SIZE, start) == bytes(FIRST_SIZE)
+    data = disk.read(fd, FIRST_SIZE, start)
+    assert data[:8] == (segment.VACANT if segments.is_single_file else bytes(8))
+    assert data[CHECKED:] == bytes(FIRST_SIZE - CHECKED)
 
 
 def test_unfinished_preparation_is_overwritten(segments: Segments, monkeypatch: pytest.MonkeyPatch) -> None:
