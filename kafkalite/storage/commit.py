@@ -94,14 +94,15 @@ class InternalWrite(Operation):
 
 class Relocation(InternalWrite):
     """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
-    replace.
+    replace. With `frees`, the cleaner knows that there is room for all batches of their segment.
     """
 
-    __slots__ = ("copies",)
+    __slots__ = ("copies", "frees")
 
-    def __init__(self, copies: Sequence[Copy]) -> None:
+    def __init__(self, copies: Sequence[Copy], *, frees: bool = False) -> None:
         super().__init__(decide=lambda _: [Append(copy.log_id, copy.batch) for copy in copies])
         self.copies = copies
+        self.frees = frees
 
 
 class Rewrite(InternalWrite):
@@ -117,15 +118,23 @@ class Rewrite(InternalWrite):
 class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare, not an error)
     """The next operation needs a segment for `needed` bytes, or with 0 room in a full store. Nothing was appended."""
 
-    def __init__(self, needed: int, priority: Priority) -> None:
+    def __init__(self, needed: int, operation: Operation) -> None:
         super().__init__(needed)
         self.needed = needed
-        self.priority = priority
+        self.operation = operation
+        self.priority = _priority(operation)
+
+
+class Barrier(Operation):
+    """An empty operation, which is done only after all that were queued before it."""
+
+    __slots__ = ()
 
 
 def _priority(operation: Operation) -> Priority:
     """Return which space an operation may use."""
-    if isinstance(operation, Rewrite) or all(one.log_id == CATALOG_LOG for one in operation.appends):
+    is_freeing = isinstance(operation, Rewrite) or (isinstance(operation, Relocation) and operation.frees)
+    if is_freeing or all(one.log_id == CATALOG_LOG for one in operation.appends):
         return Priority.FREEING
     has_records = any(
         one.due_ms or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in operation.appends
@@ -261,7 +270,13 @@ class Committer:
         elif operations[0] is last:
             self._append_some(operations)
         while not last.is_done:
-            self._append_some([one for one in list(queue) or operations if not one.is_done])
+            try:
+                self._append_some([one for one in list(queue) or operations if not one.is_done])
+            except NeedsSpace as need:
+                if need.operation in operations or last.decide is None or isinstance(last, Barrier):
+                    raise
+                # Another thread's operation needs the space, and these may be the ones that free it.
+                self._append_some([one for one in operations if not one.is_done])
 
     def _withdraw(self, operations: Sequence[Operation], error: BaseException) -> None:
         """Remove unappended operations from the queue. Wait a limited time for a thread that is appending them."""
@@ -396,10 +411,10 @@ class Committer:
                         add = self._add_copies
                     elif isinstance(operation, Rewrite) and operation.rolls:
                         self._roll(group, segment.UNIT, operation)
-                if self._is_full[0] and (priority := _priority(operation)) < self._is_full[0]:
+                if self._is_full[0] and _priority(operation) < self._is_full[0]:
                     if count:
                         return count
-                    raise NeedsSpace(0, priority)
+                    raise NeedsSpace(0, operation)
                 size = frame.HEADER_SIZE  # of an END frame
                 for append in operation.appends:
                     size += frame.MAX_OVERHEAD + len(append.batch.payload)
@@ -432,7 +447,7 @@ class Committer:
                 f"a commit of {needed} bytes exceeds the store's max_commit_bytes={most}: split it"
             )
         if group.spare_size < segment.HEADER_SIZE + needed:
-            raise NeedsSpace(needed, _priority(operation))
+            raise NeedsSpace(needed, operation)
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
             size = self.leadership.reserve([size, least_segment(needed)] if _priority(operation) else [size])
@@ -442,7 +457,7 @@ class Committer:
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
         except FileNotFoundError:  # the prepared segment was deleted or damaged: ask for a larger one instead
-            raise NeedsSpace(group.spare_size, _priority(operation)) from None
+            raise NeedsSpace(group.spare_size, operation) from None
         except OSError as error:
             raise _append_failed(error) from error
         group.start = group.position = header.start

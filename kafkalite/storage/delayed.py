@@ -40,7 +40,7 @@ from kafkalite.storage.snapshot import Snapshot
 SCHEDULED: Final = b"s"
 RETRY: Final = b"r"
 ROWS_PER_STEP: Final = 1000
-BYTES_PER_STEP: Final = MIB // 2
+BYTES_PER_STEP: Final = MIB // 8
 """One step exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
 _TOPIC_ID_SIZE: Final = 16
 

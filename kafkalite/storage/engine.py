@@ -37,7 +37,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import FailureGuard, log
 from kafkalite.storage import catalog, opening, space
-from kafkalite.storage.commit import Committer, Decide, NeedsSpace
+from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Positions
@@ -61,7 +61,7 @@ Args = TypeVarTuple("Args")
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-MIN_UNUSED_INDEX_BYTES: Final = config.MIB
+MIN_UNUSED_INDEX_BYTES: Final = 512 * config.KIB
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
@@ -275,7 +275,7 @@ class Engine:
         deadline = Deadline(timeout)
         self.check_open()
         if not self.is_read_only and self.committer.has_queued:
-            self.decide(lambda _: [], timeout, waits=False)
+            self.commit(Barrier(decide=lambda _: []), timeout, waits=False)
         positions = self.positions()
         if positions.published < positions.tail:
             self.flush(deadline.timeout())
@@ -441,34 +441,45 @@ class Engine:
         finally:
             self.space.end_claim(space.CHECKPOINT)
 
-    def _make_room(self, needed: int, priority: Priority, deadline: Deadline, patience: float | None = None) -> None:
+    def _make_room(
+        self, needed: int, priority: Priority, deadline: Deadline, patience: float = DEFAULT_TIMEOUT
+    ) -> None:
         """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
 
-        Before new records are refused, all that can free space is tried, the cheapest first. `patience` limits the
-        seconds to wait for a cleaning in progress. Raises `StoreFullError`.
+        Before an operation is refused or uses the reserve, all that can free space is tried, the cheapest first.
+        `patience` limits the seconds to wait for a cleaning in progress. Raises `StoreFullError`.
         """
 
-        def clean(is_thorough: bool) -> None:
-            self.hooks.on_full(is_thorough, min(deadline.left(), DEFAULT_TIMEOUT) if patience is None else patience)
+        def attempt(priority: Priority) -> None:
+            if needed:
+                self._prepare(needed, deadline, priority)
+            else:
+                self.locks.spare.holding(deadline.timeout(), self._admit, priority, deadline)
 
-        remedies: list[Callable[[], None]] = [
-            partial(clean, False),
-            self._drop_large_spare,
-            self._shrink_index,
-            partial(clean, True),
-        ]
-        for remedy in [*remedies, self._shrink_index, None] if priority is Priority.APPEND else [None]:
+        def clean(is_thorough: bool) -> None:
+            self.hooks.on_full(is_thorough, min(deadline.left(), RETRY_SECONDS if priority else patience))
+
+        remedies: list[Callable[[], None]] = [partial(clean, False), self._drop_large_spare, self._shrink_index]
+        remedies += partial(clean, True), self._shrink_index
+        number = segment.number_of(self.positions().tail)
+        for remedy in remedies if priority is not Priority.FREEING else ():
             try:
-                if needed:
-                    return self._prepare(needed, deadline, priority)
-                return self.locks.spare.holding(deadline.timeout(), self._admit, priority, deadline)
+                return attempt(Priority.APPEND)
             except StoreFullError as full:
-                if remedy is None:
-                    raise
                 disk.release_files(full)
             with contextlib.suppress(StoreFullError, StoreBusyError):
                 remedy()
-        raise AssertionError("the last attempt returns or raises")
+            if segment.number_of(self.positions().tail) != number and not deadline.passed():
+                return None  # the new segment may have room
+        return attempt(priority)
+
+    def restore_reserve(self) -> None:
+        """At opening: take back what a rebuild has used, if possible. Its index may be larger than the old one."""
+        if not self.is_read_only and self._opened.page.is_full[0]:
+            with contextlib.suppress(StoreFullError, StoreBusyError):
+                if self.space.room(Priority.APPEND) < 0:
+                    self._shrink_index()
+                self.locks.spare.holding(LEFTOVERS_TIMEOUT, self._admit, Priority.APPEND, Deadline(LEFTOVERS_TIMEOUT))
 
     def _admit(self, priority: Priority, deadline: Deadline) -> None:
         self.check_open()
@@ -492,7 +503,9 @@ class Engine:
     def _shrink_index(self) -> None:
         """Give back the space that the index needed in the past: LMDB never shrinks its file."""
         unused, length = self.index.unused_bytes(), self.index.map.length()
-        if unused >= max(MIN_UNUSED_INDEX_BYTES, length // 3) and length - unused < self.space.room(Priority.FREEING):
+        if unused >= max(
+            MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3)
+        ) and length - unused < self.space.room(Priority.FREEING):
             with _registry():  # neither a fork nor the last close comes in between
                 self.check_open()
                 self._opened = self.locks.recover.holding(DEFAULT_TIMEOUT, self._replace_index)
@@ -786,6 +799,7 @@ def open_engine(
         engine.users += 1
     try:
         engine.flush_leftovers()
+        engine.restore_reserve()
         _compare_settings(engine, wanted)
     except BaseException:
         engine.close()

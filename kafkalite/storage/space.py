@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Any, Final
 
-from kafkalite.config import KIB, MIB
+from kafkalite.config import INT64_MAX, KIB, MIB
 from kafkalite.errors import StoreFullError
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.index_map import LOCK_FILE_SIZE, MIN_SIZE
@@ -26,7 +26,7 @@ from kafkalite.system import disk
 from kafkalite.system.shared_page import SharedPage
 
 RESERVE_BYTES: Final = 2 * MIB
-"""The size of the reserve's file. A store gets one with its second segment."""
+"""The size of the reserve's file. A store gets one when it outgrows its first segment, or its index's first map."""
 LAST_BYTES: Final = MIB
 """The part of the reserve that only `Priority.FREEING` may use."""
 SMALL_FILES_BYTES: Final = LOCK_FILE_SIZE + 192 * KIB
@@ -44,9 +44,9 @@ class Priority(IntEnum):
     APPEND = 0
     """New records: none of the reserve."""
     BOOKKEEPING = 1
-    """What consumers and the cleaner write about records that the store has already."""
+    """What consumers, the delay timer and compaction write about records that the store has already."""
     FREEING = 2
-    """Changes of the catalog, such as deletions, and the last steps of a cleaning."""
+    """Changes of the catalog, such as deletions, and what empties a segment."""
 
 
 class Space:
@@ -82,7 +82,7 @@ class Space:
 
     def segment_limit(self) -> int:
         """Return the size of a segment that no commit needs to be larger."""
-        most = min(self._settings()["segment_bytes"], disk.free_bytes(self._locate().path) // SEGMENTS_PER_FREE_SPACE)
+        most = min(self._settings()["segment_bytes"], _free_bytes(self._locate()) // SEGMENTS_PER_FREE_SPACE)
         most = min(most, self._bound() // SEGMENTS_PER_BOUND or most)
         return max(segment.FIRST_SIZE, most - most % UNIT)
 
@@ -93,12 +93,18 @@ class Space:
         """
         place, bound = self._locate(), self._bound()
         held = disk.path_size(place.reserve)
-        free = disk.free_bytes(place.path) + held - sum(self._page.claims)
+        free = _free_bytes(place) + held - sum(self._page.claims)
         left = bound - self.used_bytes() + held if bound else free
-        if priority is Priority.APPEND:  # the cleaner must be able to move a whole segment
-            whole_segment = min(self._settings()["segment_bytes"], bound // SEGMENTS_PER_BOUND)
-            return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES
-        return min(free, left if left >= 0 else free) - (LAST_BYTES if priority is Priority.BOOKKEEPING else 0)
+        if priority is Priority.FREEING:
+            return min(free, left if left >= 0 else free)
+        whole_segment = min(self._settings()["segment_bytes"], bound // SEGMENTS_PER_BOUND)  # for the cleaner to move
+        if priority is Priority.BOOKKEEPING:
+            return min(free, left - whole_segment if left >= 0 else free) - LAST_BYTES
+        return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES
+
+    def is_over(self) -> bool:
+        """Return whether the store is larger than its bound."""
+        return 0 < self._bound() < self.used_bytes()
 
     # Taking space, under WRITE
 
@@ -138,16 +144,26 @@ class Space:
         `size` is that of a segment that is known to fit.
         """
         if size or self.room(Priority.APPEND) >= 0:
-            place = self._locate()
-            if (held := disk.path_size(place.reserve)) < RESERVE_BYTES:
-                file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
-                with disk.translated(f"cannot write {place.reserve}"):
-                    disk.reserve(file.fd, held, RESERVE_BYTES)
+            self._hold(RESERVE_BYTES)
             self._page.is_full[0] = Priority.APPEND
-        elif priority and self.room(priority) >= 0:
+        elif priority is Priority.FREEING or (
+            priority and self.room(Priority.FREEING) >= segment.FIRST_SIZE + INDEX_STEP
+        ):
             self._page.is_full[0] = priority
         else:
             raise self._full(0)
+
+    def refill(self) -> None:
+        """While the reserve is in use, take back what a cleaning has freed, before another program does."""
+        if self._page.is_full[0]:
+            self._hold(min(RESERVE_BYTES - UNIT, self.room(Priority.FREEING) - SMALL_FILES_BYTES))
+
+    def _hold(self, size: int) -> None:
+        place = self._locate()
+        if (held := disk.path_size(place.reserve)) < size:
+            file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
+            with disk.translated(f"cannot write {place.reserve}"):
+                disk.reserve(file.fd, held, size)
 
     def release(self, size: int) -> bool:
         """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""
@@ -160,6 +176,11 @@ class Space:
 
     def _grow_index(self) -> int:
         """Return by how many bytes the index of a bounded store may grow; raises `StoreFullError`."""
+        if not self._locate().reserve.exists():
+            with contextlib.suppress(StoreFullError):
+                self.admit(Priority.APPEND)
+        if not self._index.bound:
+            return 0
         step = min(disk.path_size(self._locate().index) // 4, self.room(Priority.APPEND) // 2)
         if self.room(Priority.APPEND) < INDEX_STEP:
             if self.room(Priority.FREEING) < INDEX_STEP:
@@ -170,19 +191,29 @@ class Space:
     def _full(self, size: int) -> StoreFullError:
         place, bound = self._locate(), self._bound()
         fix = "delete records or lower their retention"
-        if not bound or disk.free_bytes(place.path) < bound - self.used_bytes():
+        if bound and self._segments.is_single_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
             return StoreFullError(
-                f"the disk of {place.path} is full: {disk.free_bytes(place.path)} bytes are free, but the store needs "
+                f"{place.path} has no free range of {size} bytes in one piece, and max_store_bytes={bound} keeps the "
+                "file from growing: split the commit, run `kafkalite vacuum`, or raise the limit"
+            )
+        if not bound or _free_bytes(place) < bound - self.used_bytes():
+            return StoreFullError(
+                f"the disk of {place.path} is full: {_free_bytes(place)} bytes are free, but the store needs "
                 f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES}: free space, or {fix}, then try again"
             )
-        if self._index.unused_bytes() > bound // 8:
-            fix += ", close the store in all other processes so that its index can shrink"
+        if self._index.unused_bytes() > max(MIB, self._index.map.length() // 3):
+            fix += ", close the store in any other process so that its index can shrink"
         if self._segments.is_single_file and disk.used_bytes(place.file) > bound:
             fix += ", run `kafkalite vacuum`"
         return StoreFullError(
             f"{place.path} is full: it uses {self.used_bytes()} bytes, and max_store_bytes={bound} leaves no room for "
             f"{size or 'any'} more beside its reserve: {fix}, or raise the limit, then try again"
         )
+
+
+def _free_bytes(place: Place) -> int:
+    """Return the disk's free space. Some file systems, such as ramfs, report no sizes."""
+    return disk.free_bytes(place.path) or (0 if disk.total_bytes(place.path) else INT64_MAX)
 
 
 def _shorten_reserve(place: Place, size: int) -> bool:
@@ -196,7 +227,7 @@ def _shorten_reserve(place: Place, size: int) -> bool:
 
 def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
     """Make room for the files of an open store, and for the segment and the index of a rebuild."""
-    if needs_rebuild or disk.free_bytes(place.path) < SMALL_FILES_BYTES:
+    if needs_rebuild or _free_bytes(place) < SMALL_FILES_BYTES:
         _shorten_reserve(place, RESERVE_BYTES if needs_rebuild else SMALL_FILES_BYTES)
 
 

@@ -25,9 +25,11 @@ held for one small transaction at a time.
 """
 
 import contextlib
+import threading
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
@@ -47,12 +49,13 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.log import log
 from kafkalite.model import Progress
-from kafkalite.storage import internal_logs
+from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits
 from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
+from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.journal.segment import FIRST_SIZE
@@ -115,6 +118,7 @@ class Cleaner:
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""
         self._thread = background.BackgroundThread(THREAD)
+        self._cleaning_thread = 0
         self._is_pending = False
         """Whether the space of removed records is still to be freed."""
 
@@ -150,7 +154,7 @@ class Cleaner:
             self._defer(0)
             return
         try:
-            with CleanerLock(engine.current_location().file, shared=False, timeout=0):
+            with self._locked(engine, 0):
                 self._free(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(RETRY_SECONDS)
@@ -161,6 +165,8 @@ class Cleaner:
         A thorough cleaning also does what is usually not worth its cost. It is not repeated until the journal changes.
         """
         engine = self._engine()
+        if self._cleaning_thread == threading.get_ident():  # the cleaning itself needs room
+            return
         if engine is not None and not (is_thorough and engine.positions().tail == self._exhausted_at):
             with contextlib.suppress(StoreFullError):
                 self.clean(timeout, force=is_thorough, is_short=is_thorough)
@@ -217,7 +223,7 @@ class Cleaner:
         if engine is None:
             return CompactReport()
         engine.check_open()
-        with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
+        with self._locked(engine, timeout):
             self._is_pending = False
             started_ms, report = clock.now_ms(), CompactReport()
             with engine.reading, engine.snapshot() as transaction:
@@ -245,6 +251,15 @@ class Cleaner:
                     engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
         return report._replace(freed_bytes=freed)
 
+    @contextlib.contextmanager
+    def _locked(self, engine: Engine, timeout: float) -> Iterator[None]:
+        with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
+            try:
+                self._cleaning_thread = threading.get_ident()
+                yield
+            finally:
+                self._cleaning_thread = 0
+
     def _record(self, transaction: lmdb.Transaction) -> None:
         """Record the last cleaning for other processes."""
         index.set_cleaned(
@@ -263,6 +278,9 @@ class Cleaner:
         """Free the rows and segments of removed records; return the freed bytes."""
         space, path = (squeeze_segments if is_short else free_segments)(engine), engine.place.path
         changed_logs.update(engine, finishes_sweeps=True)
+        if space.freed:
+            with contextlib.suppress(StoreFullError):
+                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.space.refill)
         if space.blocked:
             self._defer(RETRY_SECONDS)
             if self._was_blocked:
@@ -292,6 +310,8 @@ class Cleaner:
             self._sweep(engine, "groups", 60_000 * settings["offsets_retention_minutes"], self._expire_groups)
             self._sweep(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
         if force:
+            while queues := engine.read(delayed.due_queues, 0, 1):  # of deleted topics: the timer would take seconds
+                engine.commit(InternalWrite(decide=partial(delayed.deliver, queue=queues[0], now_ms=0)), waits=False)
             rows = published.table(engine, index.TOPICS)
             topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), -1) for key, value in rows]
             changed_logs.sweep_keys(

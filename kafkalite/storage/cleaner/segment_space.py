@@ -14,6 +14,9 @@ it keeps its row, so the next cleaning tries again.
 `worth_moving` and `worth_rewriting` decide, and do not use the disk. Once nothing is left to free, all steps are
 skipped until a segment ends, the catalog changes, or batches are copied.
 
+When space is short, `squeeze_segments` also ends the last segment, moves batches for a smaller gain, and trims a large
+internal log one segment at a time.
+
 Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
 between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
 the segment with the newer record may be gone.
@@ -23,7 +26,7 @@ import contextlib
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, islice, pairwise
+from itertools import accumulate, islice, pairwise, takewhile
 from typing import Final, NamedTuple
 
 import lmdb
@@ -54,6 +57,8 @@ BYTES_PER_COMMIT: Final = 256 * 1024
 """Bytes that one commit copies or rewrites."""
 NEGLIGIBLE_RATIO: Final = 1 / 16
 """A segment with a smaller live fraction is always worth moving."""
+KEYS_PER_COMMIT: Final = 50
+RECORD_OVERHEAD: Final = 8
 SQUEEZED_LIVE_RATIO: Final = 0.85
 MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
@@ -112,8 +117,13 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
         log_id: set(segments) & (usage.sizes.keys() - usage.live.keys()) for log_id, segments in usage.internal.items()
     }
     logs = {log_id for log_id, segments in kept_alive.items() if segments}
-    gain = sum(usage.sizes[number] for number in set[int]().union(*kept_alive.values()))
-    return logs if gain >= MIN_GAIN_FACTOR * sum(states[log_id] for log_id in logs) else set()
+    while logs:  # a large one must not keep the others from being rewritten
+        others = set[int]().union(*(segments for log_id, segments in kept_alive.items() if log_id not in logs))
+        gain = sum(usage.sizes[number] for number in set[int]().union(*map(kept_alive.__getitem__, logs)) - others)
+        if gain >= MIN_GAIN_FACTOR * sum(states[log_id] for log_id in logs):
+            break
+        logs.remove(max(logs, key=states.__getitem__))
+    return logs
 
 
 # Segments
@@ -122,24 +132,32 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
 def squeeze_segments(engine: Engine) -> FreedSpace:
     """Like `free_segments`, when space is short, and again as long as that gains space."""
     with contextlib.suppress(StoreFullError):
-        _end_large_segment(engine)
+        _end_segment(engine)
     freed = 0
     while True:
         room = engine.space.room(Priority.FREEING)
         space = free_segments(engine, is_short=True)
         freed += space.freed
         if not space.freed or engine.space.room(Priority.FREEING) <= room:
-            return space._replace(freed=freed)
+            break
+    for log_id in range(CATALOG_LOG + 1, FIRST_USER_LOG) if not engine.is_following else ():
+        if (totals := _totals(engine, log_id)).size > segment.FIRST_SIZE:
+            most = sum(_record_sizes(engine, log_id)) + BYTES_PER_COMMIT
+            with contextlib.suppress(StoreFullError, CorruptRecordError):
+                while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
+                    freed += free_segments(engine, is_short=True).freed
+    return space._replace(freed=freed)
 
 
-def _end_large_segment(engine: Engine) -> None:
-    """Begin a new segment if the last one was sized for more room than there is now, and can be freed."""
+def _end_segment(engine: Engine) -> None:
+    """Begin a new segment if the last one can be freed then, and is half full or too large for the room there is."""
     changed_logs.update(engine)
     with engine.reading, engine.snapshot() as transaction:
         now = index.read_positions(transaction)
         live = int.from_bytes(index.get(transaction, ledger.key_of(ledger.LIVE, segment.number_of(now.tail))) or b"")
-    is_movable = live < min(now.segment_size // 2, engine.space.room(Priority.BOOKKEEPING) - segment.FIRST_SIZE)
-    if is_movable and now.segment_size > 2 * engine.space.segment_limit() and not engine.is_following:
+    is_movable = live < min(now.segment_size // 2, _room_to_copy(engine))
+    is_spent = segment.byte_of(now.tail) > now.segment_size // 2 or now.segment_size > 2 * engine.space.segment_limit()
+    if is_movable and is_spent and not engine.is_following:
         engine.commit(Rewrite(_Chunk(CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
 
 
@@ -226,11 +244,17 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 # Relocation
 
 
+def _room_to_copy(engine: Engine) -> int:
+    """Return how many bytes may be copied, so that a deletion still has room if that frees nothing."""
+    now = engine.positions()
+    room = engine.space.room(Priority.FREEING) + now.spare_size + now.segment_size - segment.byte_of(now.tail)
+    return room - segment.FIRST_SIZE
+
+
 def _relocate(engine: Engine, live: Mapping[int, int]) -> bool:
     """Move batches out of segments, given with their live bytes; return False if there is no room for all of them."""
     numbers = sorted(live, key=live.__getitem__)
-    room = engine.space.room(Priority.BOOKKEEPING)
-    count = bisect_right([*accumulate(live[number] for number in numbers)], room)
+    count = bisect_right([*accumulate(live[number] for number in numbers)], _room_to_copy(engine))
     with contextlib.suppress(StoreFullError):
         _copy_live_batches(engine, numbers[:count])
         return count == len(numbers)
@@ -249,10 +273,10 @@ def _copy_live_batches(engine: Engine, segments: Collection[int]) -> None:
         group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
         size += row.length
         if len(group) >= ROWS_PER_STEP or size >= BYTES_PER_COMMIT:
-            engine.commit(Relocation(group), waits=False)
+            engine.commit(Relocation(group, frees=True), waits=False)
             group, size = [], 0
     if group:
-        engine.commit(Relocation(group), waits=False)
+        engine.commit(Relocation(group, frees=True), waits=False)
 
 
 def _live_batches(engine: Engine, number: int) -> Iterator[tuple[int, BatchRow]]:
@@ -277,13 +301,54 @@ def _state_tables(log_id: int) -> Sequence[bytes]:
     return (internal_logs.state_key(log_id, b""),)
 
 
+def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
+    with engine.reading, engine.snapshot() as transaction:
+        return ledger.totals(transaction, log_id)
+
+
+def _record_sizes(engine: Engine, log_id: int) -> list[int]:
+    rows = (row for table in _state_tables(log_id) for row in published.table(engine, table))
+    return [len(key) + len(value) + RECORD_OVERHEAD for key, value in rows]
+
+
+def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
+    """Append an internal log's current records in its oldest segment again, and raise its start past that segment.
+
+    This needs less room than a rewrite. Return False if even that is missing, or the log starts at offset `end`.
+    """
+    rows = published.forward(engine, log_id)
+    first = next(rows, None)
+    number = segment.number_of(first.position if first else engine.positions().tail)
+    if first is None or first.last_offset >= end or number == segment.number_of(engine.positions().tail):
+        return False
+    oldest = [first, *takewhile(lambda row: segment.number_of(row.position) == number, rows)]
+    records = dict(
+        one for row in oldest for one in internal_logs.rows(log_id, bytes(published.read(engine, log_id, row)))
+    )
+
+    def current(snapshot: Snapshot, keys: Sequence[bytes]) -> list[tuple[bytes, bytes | None]]:
+        stored = ((key, index.get(snapshot.lmdb_transaction, key)) for key in keys)
+        return [(key[2:], value) for key, value in stored if value is not None and value == records[key]]
+
+    def decide(keys: Sequence[bytes], snapshot: Snapshot) -> list[Append]:
+        found = current(snapshot, keys)
+        return [Append(log_id, internal_logs.batch_of(found))] if found else []
+
+    keys = list(records)
+    if sum(len(key) + len(value or b"") for key, value in engine.read(current, keys)) > _room_to_copy(engine):
+        return False
+    for at in range(0, len(keys), KEYS_PER_COMMIT):
+        engine.commit(Rewrite(partial(decide, keys[at : at + KEYS_PER_COMMIT])), waits=False)
+    remove_before(engine, {log_id: oldest[-1].last_offset + 1})
+    return True
+
+
 def _state_size(engine: Engine, log_id: int) -> int:
     """Return the size of an internal log's state. A large one is read again once the log has grown in proportion."""
-    with engine.reading, engine.snapshot() as transaction:
-        known = ledger.totals(transaction, log_id)
+    known = _totals(engine, log_id)
     if known.end < known.state[1]:
         return known.state[0]
-    sizes = [len(key) + len(value) for table in _state_tables(log_id) for key, value in published.table(engine, table)]
+    sizes = _record_sizes(engine, log_id)
     if len(sizes) > SMALL_STATE_ROWS:
         save = partial(ledger.set_totals, log_id=log_id, state=(sum(sizes), known.end + len(sizes) // 8))
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
@@ -293,7 +358,7 @@ def _state_size(engine: Engine, log_id: int) -> int:
 def _rewrite(engine: Engine, log_id: int, size: int) -> bool:
     """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that."""
     with contextlib.suppress(StoreFullError):
-        if size < max(BYTES_PER_COMMIT // 4, engine.space.room(Priority.BOOKKEEPING)):
+        if size < max(BYTES_PER_COMMIT // 4, _room_to_copy(engine)):
             _append_state(engine, log_id)
             return True
     return False

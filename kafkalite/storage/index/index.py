@@ -265,6 +265,8 @@ class Index:
                 self.map.fit(self.on_map_full() if is_full and not self._wait_for_free_pages() else 0)
             elif isinstance(error, lmdb.MapFullError) or self.map.used_bytes() > self.map.size():
                 self.map.enlarge()  # otherwise another thread was faster
+                if is_write:
+                    self.on_map_full()
 
     def set_bound(self, bound: int) -> None:
         """Set `bound`, outside of any transaction."""

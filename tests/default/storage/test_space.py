@@ -11,12 +11,15 @@ import pytest
 import kafkalite
 from kafkalite import StoreFullError
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append, Operation
 from kafkalite.config import MIB
 from kafkalite.errors import ConfigError
 from kafkalite.storage import space
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
-from tests.default.storage.kit import abandon, reboot
+from kafkalite.system.platform import native
+from tests.default.storage.kit import abandon, batch, reboot
+from tests.kit.manual_clock import ManualClock
 
 Open = Callable[..., kafkalite.Store]
 BOUND = 8 * MIB
@@ -167,3 +170,69 @@ def test_the_bound_can_be_raised_and_removed_in_a_full_store(store: kafkalite.St
             topic.append(VALUE)
     with pytest.raises(ConfigError, match="max_store_bytes=1000 is out of range"):
         store.alter(max_store_bytes=1000)
+
+
+def test_an_operation_that_frees_space_overtakes_another_threads_append_that_needs_it(store: kafkalite.Store) -> None:
+    topic, engine = store.topic("t"), engine_of(store)
+    fill(lambda _: topic.append(VALUE))
+    waiting = Operation([Append(engine.topic("t").log_id(0), batch(VALUE))])
+    engine.committer._queue.append(waiting)
+    topic.delete_records(topic.end_offsets())
+    store.topic("next")
+    assert engine.commit(waiting).offsets == [topic.end_offsets()[0] - 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_shuffled", [False, True])
+def test_a_store_that_is_full_of_scheduled_records_delivers_all(
+    store: kafkalite.Store, path: Path, manual_clock: ManualClock, is_shuffled: bool
+) -> None:
+    topic, chooser = store.topic("t", retention_bytes=1), random.Random(1)
+    with bounded(path):
+        count = fill(
+            lambda _: topic.append_many([b"x" * 1000] * 10, delay=chooser.randint(1, 50) if is_shuffled else 1)
+        )
+        manual_clock.advance(60)
+    assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: 10 * count})
+
+
+def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkalite.Store) -> None:
+    topic, other = store.topic("t"), store.topic("other")
+    fill(lambda _: topic.append_many([b"x" * 2000] * 50, delay=9999))
+    store.delete_topic("t")
+    other.append_many([VALUE] * 20)
+
+
+@pytest.mark.slow
+def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Open, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s.klite", max_store_bytes=BOUND, durability="none")
+    topic = store.topic("t")
+    count = fill(lambda _: topic.append(b"x" * 100))
+    with store.share_group("g", topic) as queue:
+        for record in queue.records(until="end"):
+            queue.accept(record)
+            queue.commit()
+    assert record.offset == count - 1
+
+
+def test_a_rebuilt_index_is_shrunk_to_fit_the_bound(store: kafkalite.Store, open_store: Open, path: Path) -> None:
+    topic, chooser = store.topic("t", key_index=True), random.Random(1)
+    fill(lambda _: topic.append_many([b""] * 500, keys=[chooser.randbytes(16) for _ in range(500)]))
+    store.close()
+    resolve(path).index.unlink()
+    open_store(path)
+    assert size_of(path) <= BOUND
+
+
+def test_a_file_system_that_reports_no_sizes_is_not_full(
+    open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(native, "space", lambda _: (0, 0))
+    topic = open_store(path, durability="none").topic("t")
+    assert [topic.append(VALUE).offset for _ in range(30)] == [*range(30)]
+
+
+def test_a_store_whose_index_grows_first_gets_its_reserve(open_store: Open, path: Path) -> None:
+    topic = open_store(path, durability="none").topic("t", key_index=True, compression_type="zstd")
+    topic.append_many([b""] * 5000, keys=[b"%200d" % number for number in range(5000)])
+    assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
