@@ -24,7 +24,7 @@ partitions, or to add as many. New partitions always come last, so a partition k
 """
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -80,6 +80,11 @@ def topic_fact(
 def start_fact(log_id: int, start: int, latest: int = index.NO_TIMESTAMP) -> Fact:
     """Return the record that removes a log's records before offset `start`. `latest` is their maximum timestamp."""
     return ("log_start", log_id), [start, latest]
+
+
+def only_trims(rows: Iterable[tuple[bytes, bytes | None]]) -> bool:
+    """Return whether these rows of log 0 only set log start offsets. That does not change the catalog's version."""
+    return all(key[:1] == index.LOGS for key, _ in rows)
 
 
 def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[list[int]]:

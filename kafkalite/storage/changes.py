@@ -1,17 +1,24 @@
 """Which logs have changed since a reader last checked, so that it needs no lookup in the others.
 
 The journal is the record of changes: each frame between two published positions names a log that has grown. So writers
-keep no extra state, and a writer that was killed, a replica and a read-only process need no special handling. Topics
-are deleted, expanded and trimmed by records of the catalog, which count as a change of every log. So does a new
-segment, and a run of frames that would take longer to read than a lookup in each of the reader's logs.
+keep no extra state, and a writer that was killed, a replica and a read-only process need no special handling. A record
+of the catalog changes the logs that it names. One that names none, such as a deletion, counts as a change of every log.
+So does a new segment, and a run of frames that would take longer to read than a lookup in each of the reader's logs.
 """
 
 from collections import OrderedDict
 from collections.abc import Collection, Iterable
+from itertools import islice
 from typing import Final
 
+import msgpack
+
+from kafkalite.common.topic_state import log_ids_of
 from kafkalite.errors import CorruptRecordError
+from kafkalite.storage import internal_logs
+from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.snapshot import Snapshot
@@ -29,12 +36,13 @@ class Changes:
         self.since = since
 
     def peek(self, now: Positions, log_count: int) -> Collection[int] | None:
-        """Return the logs that have grown, in order, or None if any of the caller's `log_count` may have."""
+        """Return the logs that have changed, in order, or None if any of the caller's `log_count` may have."""
         since = self.since
-        if since is None or since.catalog != now.catalog:
+        if since is None:
             return None
         position, end = since.published, now.published
-        if segment.number_of(position) != segment.number_of(end):
+        has_unpublished = since.catalog != now.catalog and now.tail != end  # the catalog does not wait for the flush
+        if has_unpublished or segment.number_of(position) != segment.number_of(end):
             return None
         grown: dict[int, None] = {}
         data, start = b"", position
@@ -50,9 +58,30 @@ class Changes:
             magic, _, _, _, log_id, length, _, _ = frame.HEAD.unpack_from(data, position - start)
             if magic != frame.MAGIC:
                 return None
-            grown[log_id] = None
+            if log_id == CATALOG_LOG:
+                if (affected := self._affected(position, length, FRAMES_PER_LOG * log_count)) is None:
+                    return None
+                grown |= dict.fromkeys(affected)
+            else:
+                grown[log_id] = None
             position += frame.padded_size(length)
         return grown if position == end else None
+
+    def _affected(self, position: int, length: int, most: int) -> list[int] | None:
+        """Return the logs that a batch of the catalog trims or describes; None if it may concern others too."""
+        try:
+            found = self._engine.journal.frame(position, length)
+        except CorruptRecordError:
+            return None
+        logs: list[int] = []
+        for key, value in internal_logs.rows(CATALOG_LOG, found.batch) if found else [(b"", None)]:
+            if key[:1] == index.LOGS:
+                logs.append(int.from_bytes(key[1:]))
+            elif key[:1] == index.TOPICS and value is not None and len(logs) <= most:
+                logs += islice(log_ids_of(msgpack.unpackb(value)["logs"]), most + 1)
+            elif key != index.CATALOG + b"next_log":
+                return None
+        return logs if len(logs) <= most else None
 
     def take(self, now: Positions, log_count: int) -> Collection[int] | None:
         """Like `peek`, and advance to `now`."""

@@ -125,6 +125,12 @@ class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare
         self.priority = _priority(operation)
 
 
+class Trim(Operation):
+    """Raises log start offsets. That concerns no reader that waits, so it wakes none."""
+
+    __slots__ = ()
+
+
 class Barrier(Operation):
     """An empty operation, which is done only after all that were queued before it."""
 
@@ -510,8 +516,8 @@ class Committer:
             last_offset = offset + last_delta
             rows.append((_pack_batch_key(index.BATCH, log_id, last_offset), _pack_batch_row(position, length, latest)))
             if log_id < FIRST_USER_LOG:
-                internal_rows += internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
-                if log_id == CATALOG_LOG:
+                internal_rows += (facts := internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload))
+                if log_id == CATALOG_LOG and not catalog.only_trims(facts):
                     catalog_end = last_offset + 1
             elif topic is not None and topic.settings["key_index"]:
                 rows += key_index.rows(log_id, head[frame.HEADER_SIZE :] + payload).items()
@@ -591,8 +597,7 @@ class Committer:
             else:
                 put(key, value)
         if group.internal_rows:
-            if group.catalog != self._settings_epoch:
-                ledger.mark_affected(transaction, group.internal_rows)
+            ledger.mark_affected(transaction, group.internal_rows)
             secondary.write(transaction, group.internal_rows)
         if self.publishes_at_once:
             group.published = end

@@ -37,7 +37,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import FailureGuard, log
 from kafkalite.storage import catalog, opening, space
-from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace
+from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace, Trim
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Positions
@@ -203,7 +203,7 @@ class Engine:
                 self._on_schedule_change()
             for operation in operations:
                 for append in operation.appends:
-                    if armed[append.log_id & ARMED_MASK]:  # a reader waits, perhaps for this log
+                    if armed[append.log_id & ARMED_MASK] and not isinstance(operation, Trim):  # a reader may wait
                         self.wakeup.notify([append.log_id for one in operations for append in one.appends])
                         return
         except ValueError:  # closed meanwhile: no reader of this process waits anymore

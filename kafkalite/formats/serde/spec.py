@@ -52,13 +52,19 @@ def resolve(spec: Any, /, validate: bool = True) -> BatchSerde[Any]:
     return _resolved(spec) if validate else _adapted(_resolved(spec), is_key=False, validate=False)
 
 
+def _uuid_types() -> list[Any]:
+    """Return `UUID` if it is imported. Another thread may be in the middle of that."""
+    module = sys.modules.get("uuid")
+    return [module.UUID] if module is not None and hasattr(module, "UUID") else []
+
+
 def _resolved(spec: Any) -> BatchSerde[Any]:
     if spec is None:
         return _DEFAULT
     tp, metadata = unwrap(expand(spec))  # metadata may be constraints, which plain serdes would ignore
     if not metadata and isinstance(tp, type) and tp in _PLAIN:
         return _PLAIN[tp]
-    if not metadata and "uuid" in sys.modules and tp is sys.modules["uuid"].UUID:
+    if not metadata and tp in _uuid_types():
         return UuidSerde(tp)
     if is_union(tp) and NoneType in get_args(tp):
         rest: Any = Union[tuple(part for part in get_args(tp) if part is not NoneType)]  # noqa: UP007

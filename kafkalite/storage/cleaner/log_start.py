@@ -6,6 +6,7 @@ from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.commit import Trim
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
@@ -32,5 +33,5 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
         ]
         return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
 
-    engine.decide(decide)
+    engine.commit(Trim(decide=decide))
     return passed

@@ -211,7 +211,7 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
 
 def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
     """Return what determines the segments to free, apart from copies."""
-    return b"%d %d %d" % (end, index.read_positions(transaction).catalog, engine.is_following)
+    return b"%d %d %d" % (end, index.log_end(transaction, CATALOG_LOG)[0], engine.is_following)
 
 
 def _usage(engine: Engine, end: int) -> SegmentUsage:

@@ -125,7 +125,7 @@ class Positions(NamedTuple):
     """1 while the last flush is known to have failed, 2 when the failure cannot be repaired."""
     era: int
     catalog: int
-    """The end offset of log 0, which changes with every change of topics and settings."""
+    """The end offset of log 0 at the last change of topics or settings. A new log start offset is not one."""
     segment_size: int
     """Size of the segment that the tail is in."""
     spare_size: int

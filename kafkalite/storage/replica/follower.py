@@ -22,7 +22,7 @@ import msgpack
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import internal_logs
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, read_topic
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, key_index, ledger, secondary
@@ -266,7 +266,8 @@ class FollowerJournal:
             ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
             return now
         self._add_batch(transaction, found, batch, now.catalog)
-        catalog = batch.last_offset + 1 if found.log_id == CATALOG_LOG else now.catalog
+        is_change = found.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, found.batch))
+        catalog = batch.last_offset + 1 if is_change else now.catalog
         return now._replace(catalog=catalog, batches=now.batches + 1, records=now.records + batch.count)
 
     def _add_batch(self, transaction: lmdb.Transaction, found: Frame, batch: Envelope, catalog: int) -> None:

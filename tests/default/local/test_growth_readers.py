@@ -188,3 +188,41 @@ def test_heartbeat_rounds_pause_while_a_member_waits_alone(
                 group.poll(timeout=1)
                 assert (len(rounds) > 15) is is_probing
             monkeypatch.undo()
+
+
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_trimming_another_topic_costs_a_group_nothing_per_partition(store: Store, kind: str) -> None:
+    other, costs = store.topic("other"), []
+    for count in (2, 100):
+        with getattr(store, kind)(f"g{count}", store.topic(f"t{count}", partitions=count)) as group:
+            for _ in range(2):
+                other.append(b"x")
+                other.delete_records(other.end_offsets())
+                cost = cost_of(partial(group.poll, timeout=0))
+            costs.append(cost)
+    assert_flat(*costs)
+
+
+def test_a_trim_wakes_no_member(store: Store) -> None:
+    topic, engine = store.topic("t"), engine_of(store)
+    topic.append(b"x")
+    engine.wakeup.page.arm(0, 1)
+    topic.delete_records({0: 1})
+    assert engine.wakeup.page.armed[0]
+    store.topic("new")
+    assert not engine.wakeup.page.armed[0]
+
+
+def test_changes_name_the_logs_of_a_topic_that_is_trimmed_altered_or_created(store: Store) -> None:
+    topic, engine = store.topic("t", partitions=2), engine_of(store)
+    topic.append(b"x", partition=1)
+    found, logs = changes.Changes(engine, engine.positions()), list(engine.topic("t").log_ids)
+    for change, expected in (
+        (lambda: topic.delete_records({1: 1}), logs[1:]),
+        (lambda: topic.alter(partitions=3), [*logs, logs[1] + 1]),
+        (lambda: store.topic("new"), [logs[1] + 2]),
+        (lambda: store.delete_topic("new"), None),
+    ):
+        change()
+        grown = found.take(engine.positions(), 10)
+        assert (None if grown is None else list(grown)) == expected

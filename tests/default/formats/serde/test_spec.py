@@ -3,6 +3,8 @@
 import copy
 import json as stdlib_json
 import pickle
+import sys
+from types import ModuleType
 from typing import Any, get_type_hints
 
 import pytest
@@ -215,3 +217,8 @@ def test_dataclass_with_the_two_methods_is_a_dataclass():
 
     both = dataclasses.dataclass(Both)
     assert resolve(both).deserialize(resolve(both).serialize(both(1, 2.0))) == both(1, 2.0)
+
+
+def test_a_spec_is_resolved_while_another_thread_imports_uuid(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "uuid", ModuleType("uuid"))
+    assert resolve(dict).deserialize(b"{}") == {}
