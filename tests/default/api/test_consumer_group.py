@@ -682,7 +682,7 @@ def test_a_store_is_not_closed_under_a_member_that_joins(
 
     closer, waits = threading.Thread(target=store.close), threading.Event()
 
-    def close_and_read(members: HeartbeatService) -> None:
+    def close_and_read(members: HeartbeatService, **options: Any) -> None:
         closer.start()
         assert waits.wait(20)
         assert members.engine.is_open
