@@ -43,7 +43,14 @@ from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
 from kafkalite.config import KIB
-from kafkalite.errors import ClosedError, CorruptRecordError, StoreBusyError, StoreFullError, StoreGoneError
+from kafkalite.errors import (
+    ClosedError,
+    CorruptRecordError,
+    StoreBusyError,
+    StoreFullError,
+    StoreGoneError,
+    StorePermissionError,
+)
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.system import disk
@@ -337,8 +344,8 @@ class DirectorySegments:
             try:
                 fd, _, _held = self.open(number, write=True)
                 self.changes[0] += 1
-                if (size := disk.file_size(fd)) > UNIT:
-                    disk.punch_hole(fd, UNIT, size)
+                if (size := disk.file_size(fd)) > UNIT and not disk.punch_hole(fd, UNIT, size) and disk.MAPS_PIN_SPACE:
+                    _truncate_unmapped(fd)
                 disk.unlink(self.path(number), root.fd)
             except BlockingIOError:
                 pinned.add(number)
@@ -357,6 +364,14 @@ class DirectorySegments:
     def path(self, number: int) -> Path:
         """Return a segment's path, unless the store was moved since it was opened."""
         return self._directory / file_name(number)
+
+
+def _truncate_unmapped(fd: int) -> None:
+    """Empty a file where the system refuses that under a map, as Windows does. Then raise `BlockingIOError`."""
+    try:
+        disk.truncate(fd, 0)
+    except StorePermissionError as error:
+        raise BlockingIOError(str(error)) from error
 
 
 def file_name(number: int) -> str:
