@@ -15,7 +15,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
 from kafkalite.log import log
-from kafkalite.remote.failure import client_code, failure, translated
+from kafkalite.remote.failure import client_code, code_of, failure, translated
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
@@ -208,10 +208,6 @@ class KafkaCluster:
         except TimeoutError as error:
             raise KafkaTimeoutError(f"{self.name}: {what}: no response within {CALL_SECONDS:g} s") from error
 
-    def outcomes(self, futures: Mapping[Any, "Future[T]"], what: str) -> list[T]:
-        """Wait for the results of a request that must not be repeated."""
-        return [self.outcome(future, what) for future in futures.values()]
-
     def request(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Call an idempotent method of `admin` with retries, and return its results by key."""
         return self.with_retries(
@@ -219,10 +215,21 @@ class KafkaCluster:
         )
 
     def request_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
-        """Like `request`, without retries."""
-        admin = self.admin  # held until all responses arrive
-        futures = getattr(admin, method)(*arguments, **options)
-        return {key: self.outcome(future, what) for key, future in futures.items()}
+        """Call a method of `admin` that must not take effect twice, and return its results by key.
+
+        It is sent again only if a former controller has refused it.
+        """
+        deadline = Deadline(CALL_SECONDS)
+        while True:
+            admin = self.admin  # held until all responses arrive
+            futures = getattr(admin, method)(*arguments, **options)
+            try:
+                return {key: self.outcome(future, what) for key, future in futures.items()}
+            except KafkaliteError as error:
+                if code_of(error) != KafkaError.NOT_CONTROLLER or deadline.passed():
+                    raise
+            clock.sleep(POLL_SECONDS)
+            self._brokers()
 
     def with_retries(self, attempt: Callable[[float], T]) -> T:
         """Call `attempt` with increasing timeouts. The library would keep waiting for a broker that is gone."""
@@ -255,7 +262,7 @@ class KafkaCluster:
         return [node.id for node in self.with_retries(describe).nodes]
 
     def _brokers(self) -> list[str]:
-        """Return the brokers' addresses if the cluster responds quickly. This also refreshes the partition leaders."""
+        """Return the brokers' addresses if the cluster responds quickly. This also refreshes leaders and controller."""
         try:
             found = self.metadata(FIRST_TRY_SECONDS).brokers.values()
         except KafkaliteError:

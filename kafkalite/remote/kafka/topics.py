@@ -121,10 +121,8 @@ class KafkaTopics:
         """
         configs = _kafka_configs({"retention_ms": SETTINGS["topic"]["retention_ms"].default} | dict(settings))
         new = NewTopic(name, num_partitions=partitions or 1, replication_factor=-1, config=configs)
-        admin = self._cluster.admin  # held until the response arrives
-        (future,) = admin.create_topics([new]).values()
         try:
-            self._cluster.outcome(future, f"creating topic {name!r}")
+            self._cluster.request_once(f"creating topic {name!r}", "create_topics", [new])
         except KafkaliteError as error:
             if code_of(error) != KafkaError.TOPIC_ALREADY_EXISTS:
                 raise
@@ -136,9 +134,8 @@ class KafkaTopics:
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         """Change settings, and increase the partition count. Raises the same errors as an engine."""
         if partitions is not None:
-            self._cluster.outcomes(
-                self._cluster.admin.create_partitions([NewPartitions(topic.name, partitions)]),
-                f"altering {topic.name!r}",
+            self._cluster.request_once(
+                f"altering {topic.name!r}", "create_partitions", [NewPartitions(topic.name, partitions)]
             )
         if _kafka_configs(settings):
             entries = [
@@ -146,9 +143,7 @@ class KafkaTopics:
                 for name, value in _kafka_configs(settings).items()
             ]
             resource = ConfigResource(ResourceType.TOPIC, topic.name, incremental_configs=entries)
-            self._cluster.outcomes(
-                self._cluster.admin.incremental_alter_configs([resource]), f"altering topic {topic.name!r}"
-            )
+            self._cluster.request_once(f"altering topic {topic.name!r}", "incremental_alter_configs", [resource])
         wanted, settings = partitions or 0, config.normalized(settings)
 
         def check_altered() -> None:
@@ -162,13 +157,13 @@ class KafkaTopics:
 
     def delete(self, name: str) -> None:
         """Delete a topic; raises `UnknownTopicError`."""
-        self._cluster.outcomes(self._cluster.admin.delete_topics([name]), f"deleting topic {name!r}")
+        self._cluster.request_once(f"deleting topic {name!r}", "delete_topics", [name])
         self._cluster.await_change(lambda: name not in self.names(), f"topic {name!r}")
 
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         """Remove the records before an offset, by partition."""
         offsets = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
-        self._cluster.outcomes(self._cluster.admin.delete_records(offsets), f"deleting records of topic {topic.name!r}")
+        self._cluster.request(f"deleting records of topic {topic.name!r}", "delete_records", offsets)
 
     def _offsets(
         self,

@@ -52,6 +52,27 @@ def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(plain: ka
         assert topic.end_offsets() == {0: 0}
 
 
+def test_a_deletion_of_records_is_retried_when_the_leader_has_changed(plain: kafkalite.Store) -> None:
+    topic, admin = plain.topic("t"), plain._backend.identity.admin
+    topic.append_many([b"old", b"new"])
+    failed: Future[None] = Future()
+    failed.set_exception(KafkaException(KafkaError(KafkaError.NOT_LEADER_FOR_PARTITION)))
+    with patch.object(admin, "delete_records", wraps=admin.delete_records, side_effect=[{0: failed}, DEFAULT]):
+        topic.delete_records({0: 1})
+    assert [record.value for record in topic.read()] == [b"new"]
+
+
+@pytest.mark.parametrize("method", ["create_topics", "create_partitions", "incremental_alter_configs", "delete_topics"])
+def test_a_change_that_the_former_controller_refuses_is_sent_again(plain: kafkalite.Store, method: str) -> None:
+    admin = plain._backend.identity.admin
+    failed: Future[None] = Future()
+    failed.set_exception(KafkaException(KafkaError(KafkaError.NOT_CONTROLLER)))
+    with patch.object(admin, method, wraps=getattr(admin, method), side_effect=[{"t": failed}, DEFAULT]) as call:
+        plain.topic("t").alter(partitions=2, retention_ms=1000)
+        plain.delete_topic("t")
+    assert (call.call_count, "t" in plain.topics()) == (2, False)
+
+
 def test_an_invalid_offset_from_the_library_is_never_a_bound(plain: kafkalite.Store) -> None:
     """A read would end at once, or a lookup by time would skip all records."""
     topic, admin = plain.topic("t"), plain._backend.identity.admin

@@ -129,3 +129,18 @@ def test_clients_start_while_the_leader_is_replaced(tmp_path: Path) -> None:
                 list(threads.map(append, [hosts.url] * 8))  # each starts with a random broker
                 assert len(list(earlier.topic("t").read())) == 8 * count
             hosts.start()
+
+
+@pytest.mark.full
+@pytest.mark.needs("etcd")
+def test_records_are_deleted_after_each_failover(tmp_path: Path) -> None:
+    with replicas(tmp_path) as hosts, kafkalite.connect(hosts.url) as store:
+        topic = store.topic("t")
+        topic.append_many([b"x"] * 10)
+        for start in range(1, 5):
+            hosts.kill(hosts.leader())
+            topic.append(b"x")
+            hosts.start()
+            hosts.leader()
+            topic.delete_records({0: start})
+            assert topic.beginning_offsets() == {0: start}
