@@ -50,7 +50,7 @@ from kafkalite.storage.journal.segment import BYTE_MASK
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.replica.leadership import Leadership
 from kafkalite.storage.snapshot import Change, WritableSnapshot
-from kafkalite.storage.space import Priority, least_segment
+from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
@@ -77,9 +77,6 @@ class Copy(NamedTuple):
     leader_epoch: int
     replaced: Sequence[BatchRow]
 
-
-_Rows = list[tuple[bytes, bytes | None]]
-"""Rows to put into the index: key and value, or None to delete the key."""
 
 Decide = Callable[[WritableSnapshot], Sequence[Append]]
 
@@ -456,7 +453,7 @@ class Committer:
             raise NeedsSpace(needed, operation)
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.reserve([size, least_segment(needed)] if _priority(operation) else [size])
+            size = self.leadership.reserve([size, segment.least_size(needed)] if _priority(operation) else [size])
         try:
             end, chain = frame.encode_end(group.durable, group.chain, group.tail)
             self._journal.write(group.tail, [end], len(end))
@@ -484,8 +481,8 @@ class Committer:
         """Check an operation, and add its frames and rows to the group; if it fails, add nothing."""
         ends, offsets = self._ends, []
         buffers: list[bytes | memoryview] = []
-        rows: _Rows = []
-        internal_rows: _Rows = []
+        rows: ledger.Rows = []
+        internal_rows: ledger.Rows = []
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
         flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
@@ -561,7 +558,13 @@ class Committer:
         operation.end = group.position
 
     def _check_sequence(
-        self, transaction: lmdb.Transaction, log_id: int, batch: SealedBatch, offset: int, rows: _Rows, may_start: bool
+        self,
+        transaction: lmdb.Transaction,
+        log_id: int,
+        batch: SealedBatch,
+        offset: int,
+        rows: ledger.Rows,
+        may_start: bool,
     ) -> int | None:
         """Check a batch's sequence: return the offset of a duplicate batch, or remember a new one."""
         producer = (log_id, batch.producer_id)
@@ -620,7 +623,7 @@ class Committer:
         self._put(transaction, group)
 
 
-def _begin_log(transaction: lmdb.Transaction, log_id: int, rows: _Rows) -> tuple[int, int]:
+def _begin_log(transaction: lmdb.Transaction, log_id: int, rows: ledger.Rows) -> tuple[int, int]:
     """Return the end of a log that the committer does not remember, and add the row that marks it as changed."""
     rows += ledger.mark(transaction, log_id)
     return index.log_end(transaction, log_id)

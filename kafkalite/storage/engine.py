@@ -529,7 +529,7 @@ class Engine:
         number = segment.number_of(positions.tail) + 1
         if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
             return
-        least = space.least_segment(needed + FRAME_HEADER_SIZE)
+        least = segment.least_size(needed + FRAME_HEADER_SIZE)
         most = least if self.is_following and needed else 2 * positions.segment_size  # the leader chooses the size
         try:
             size = self.prepare_segment(number, least, most, priority)

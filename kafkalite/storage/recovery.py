@@ -224,17 +224,13 @@ def _last_frames(journal: Journal, end: JournalEnd) -> Iterator[Frame]:
     yield from journal.search(segment.position_of(segment.number_of(at), segment.HEADER_SIZE))
 
 
-def headers_backward(journal: Journal, number: int) -> Iterator[Header]:
-    """Yield the header of a segment of the path, and then those before it."""
-    while number:
-        header = journal.header(number)
-        yield header
-        number = segment.number_of(header.previous.position)
-
-
 def whole_path(journal: Journal, tail: int) -> SegmentPath:
     """Return the path of a journal whose tail is known."""
-    return SegmentPath([*headers_backward(journal, segment.number_of(tail))][::-1], ())
+    headers, position = [], tail
+    while number := segment.number_of(position):
+        headers.append(journal.header(number))
+        position = headers[-1].previous.position
+    return SegmentPath(headers[::-1], ())
 
 
 class Derivation:
@@ -573,7 +569,7 @@ def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
             journal.flush(header.start, end)
     extents = journal.segments.extents()
     number = max(extent.number for extent in extents) + 1
-    size = segment.next_size(0, 0, segment.FIRST_SIZE)
+    size = segment.FIRST_SIZE
     journal.segments.prepare(number, size, zeros=True)
     header = journal.next_header(size, era, *scan.end, number=number)
     journal.begin_segment(header)

@@ -181,8 +181,9 @@ class Space:
                 self.admit(Priority.APPEND)
         if not self._index.bound:
             return 0
-        step = min(disk.path_size(self._locate().index) // 4, self.room(Priority.APPEND) // 2)
-        if self.room(Priority.APPEND) < INDEX_STEP:
+        room = self.room(Priority.APPEND)
+        step = min(disk.path_size(self._locate().index) // 4, room // 2)
+        if room < INDEX_STEP:
             if self.room(Priority.FREEING) < INDEX_STEP:
                 raise self._full(INDEX_STEP)
             self.release(INDEX_STEP)
@@ -233,8 +234,3 @@ def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
 
 def is_reserve_in_use(place: Place) -> bool:
     return place.reserve.exists() and disk.path_size(place.reserve) < RESERVE_BYTES
-
-
-def least_segment(needed: int) -> int:
-    """Return the size of the smallest segment with room for `needed` bytes."""
-    return segment.next_size(0, needed, 0)

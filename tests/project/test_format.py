@@ -230,7 +230,7 @@ def test_the_reader_shares_no_code() -> None:
 
 
 def test_the_reader_is_short() -> None:
-    """The format is simple enough for a reader of fewer than 170 lines, blank ones not counted."""
+    """The format is simple enough for a reader of fewer than 180 lines, blank ones not counted."""
     assert len([line for line in Path(reader.__file__).read_text(encoding="utf-8").splitlines() if line.strip()]) < 180
 
 

@@ -23,7 +23,7 @@ from kafkalite.system.loop.threads import READS
 
 MAX_PARTITIONS_PER_REQUEST: Final = 2000
 """The maximum number of partitions per page: Kafka's `max.request.partition.size.limit`."""
-NAMES_PER_READ = 100
+NAMES_PER_READ: Final = 100
 
 
 async def describe_topic_partitions(

@@ -61,7 +61,10 @@ def used_bytes(engine: Engine) -> int:
 
 def all_spans(journal: Journal, end: JournalEnd) -> list[JournalSpan]:
     """Return the whole journal, under CLEANER."""
-    headers = recovery.whole_path(journal, end.position).headers
+    return _spans_of(recovery.whole_path(journal, end.position).headers, end)
+
+
+def _spans_of(headers: Sequence[segment.Header], end: JournalEnd) -> list[JournalSpan]:
     ends = [*(header.previous for header in headers[1:]), end]
     return [_span_of(header, last) for header, last in zip(headers, ends, strict=True)]
 
@@ -99,7 +102,7 @@ def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd
             return point.position > following.predecessor
         if headers[0].number > number or headers[0].era > era:
             return False
-        span = next((one for one in all_spans(journal, end) if segment.number_of(one.end.position) == number), None)
+        span = next((one for one in _spans_of(headers, end) if segment.number_of(one.end.position) == number), None)
         if span is None or span.end.position < point.position:
             return True
         if point not in (span.start, span.end):

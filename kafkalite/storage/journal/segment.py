@@ -66,7 +66,6 @@ LINK_AT: Final = 72
 HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 FIRST_SIZE: Final = 512 * KIB
-LOCK_TIMEOUT: Final = 60.0
 NUMBER_SHIFT: Final = 32
 BYTE_MASK: Final = 0xFFFF_FFFF
 _FILE_NAME: Final = re.compile(r"\d{20}\.segment")
@@ -160,6 +159,11 @@ def next_size(current: int, needed: int, greatest: int) -> int:
     """
     size = max(FIRST_SIZE, min(2 * current, greatest), HEADER_SIZE + needed)
     return -(-size // UNIT) * UNIT
+
+
+def least_size(needed: int) -> int:
+    """Return the size of the smallest segment with room for `needed` bytes."""
+    return next_size(0, needed, 0)
 
 
 class Extent(NamedTuple):
@@ -421,7 +425,7 @@ def _zero(fd: int, start: int, end: int) -> None:
 
 
 class SingleFileSegments:
-    """Ranges of one file after the superblock. The file is never truncated, because other processes may map it."""
+    """Ranges of one file after the superblock. None is ever cut off, because other processes may map it."""
 
     is_single_file = True
 

@@ -178,7 +178,7 @@ def roll_in_threads(path: Path, writer: int, directory: Path) -> None:
             thread.join()
 
 
-# Once broken: an operation appended by another while its owner had NeedsSpace in hand is submitted once more.
+# Once broken: an operation appended by another while its owner was handling NeedsSpace is submitted once more.
 @pytest.mark.full
 @pytest.mark.parametrize("processes", [1, 2])
 def test_threads_that_roll_append_nothing_twice(fork: Fork, place: Path, tmp_path: Path, processes: int) -> None:
