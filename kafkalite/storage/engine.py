@@ -503,16 +503,20 @@ class Engine:
     def _shrink_index(self) -> None:
         """Give back the space that the index needed in the past: LMDB never shrinks its file."""
         unused, length = self.index.unused_bytes(), self.index.map.length()
-        if unused >= max(
-            MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3)
-        ) and length - unused < self.space.room(Priority.FREEING):
+        is_worthwhile = unused >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3))
+        if is_worthwhile and length - unused < self.space.room(Priority.FREEING):
             with _registry():  # neither a fork nor the last close comes in between
                 self.check_open()
-                self._opened = self.locks.recover.holding(DEFAULT_TIMEOUT, self._replace_index)
+                self._opened = self.locks.recover.holding(
+                    DEFAULT_TIMEOUT, opening.shrink_index, self.current_location(), self._opened, self._room_for_copy
+                )
 
-    def _replace_index(self) -> opening.Opened:
-        self.space.release(self.index.map.length() - self.index.unused_bytes())
-        return opening.shrink_index(self.current_location(), self._opened, self._pause_writers)
+    @contextlib.contextmanager
+    def _room_for_copy(self) -> Iterator[None]:
+        """Pause the writers, and release space of the reserve for a compact copy of the index."""
+        with self._pause_writers():
+            self.space.release(self.index.map.length() - self.index.unused_bytes())
+            yield
 
     def _prepare(self, needed: int, deadline: Deadline, priority: Priority = Priority.APPEND) -> None:
         """Make sure that the next segment is prepared, with room for `needed` bytes; raises `StoreFullError`."""

@@ -140,6 +140,20 @@ def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: k
         assert len(list(group.records(until="end"))) == count
 
 
+def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_the_reserve(
+    store: kafkalite.Store, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    burst, topic = store.topic("burst", key_index=True), store.topic("t")
+    fill(lambda n: burst.append_many([b""] * 2000, keys=[b"%d %d" % (n, key) for key in range(2000)]))
+    monkeypatch.setattr(engine_of(store).locks.open, "try_exclusive", lambda: False)
+    store.delete_topic("burst")
+    fill(lambda _: topic.append(VALUE))
+    held = disk.path_size(resolve(path).reserve)
+    engine_of(store)._shrink_index()
+    assert resolve(path).index.stat().st_size > 2 * MIB
+    assert disk.path_size(resolve(path).reserve) == held
+
+
 def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
     store = open_store(path, durability="none")
     topic = store.topic("t", retention_bytes=MIB)
