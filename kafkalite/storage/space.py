@@ -202,7 +202,8 @@ class Space:
                 f"the disk of {place.path} is full: {_free_bytes(place)} bytes are free, but the store needs "
                 f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES}: free space, or {fix}, then try again"
             )
-        if self._index.unused_bytes() > max(MIB, self._index.map.length() // 3):
+        unused, length = self._index.unused_bytes(), self._index.map.length()
+        if unused > max(MIB, length // 3) and length - unused < self.room(Priority.FREEING):
             fix += ", close the store in any other process so that its index can shrink"
         if self._segments.is_single_file and disk.used_bytes(place.file) > bound:
             fix += ", run `kafkalite vacuum`"

@@ -53,8 +53,8 @@ from kafkalite.system import disk
 ROWS_PER_STEP: Final = 500
 SMALL_STATE_ROWS: Final = 100
 """An internal log with at most this many keys is measured every time."""
-BYTES_PER_COMMIT: Final = 256 * 1024
-"""Bytes that one commit copies or rewrites."""
+BYTES_PER_COMMIT: Final = segment.FIRST_SIZE // 8
+"""Bytes that one commit copies or rewrites. A commit that does not fit leaves the rest of its segment unused."""
 NEGLIGIBLE_RATIO: Final = 1 / 16
 """A segment with a smaller live fraction is always worth moving."""
 KEYS_PER_COMMIT: Final = 50
@@ -142,7 +142,7 @@ def squeeze_segments(engine: Engine) -> FreedSpace:
             break
     for log_id in range(CATALOG_LOG + 1, FIRST_USER_LOG) if not engine.is_following else ():
         if (totals := _totals(engine, log_id)).size > segment.FIRST_SIZE:
-            most = sum(_record_sizes(engine, log_id)) + BYTES_PER_COMMIT
+            most = sum(_record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
             with contextlib.suppress(StoreFullError, CorruptRecordError):
                 while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
                     freed += free_segments(engine, is_short=True).freed
@@ -356,9 +356,12 @@ def _state_size(engine: Engine, log_id: int) -> int:
 
 
 def _rewrite(engine: Engine, log_id: int, size: int) -> bool:
-    """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that."""
+    """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that.
+
+    A rewrite that stops early frees nothing, and large records may fill only half of each segment.
+    """
     with contextlib.suppress(StoreFullError):
-        if size < max(BYTES_PER_COMMIT // 4, _room_to_copy(engine)):
+        if size < max(BYTES_PER_COMMIT, _room_to_copy(engine) // 2):
             _append_state(engine, log_id)
             return True
     return False

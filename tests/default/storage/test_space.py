@@ -15,7 +15,10 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.config import MIB
 from kafkalite.errors import ConfigError
 from kafkalite.storage import space
+from kafkalite.storage.cleaner import segment_space
+from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.default.storage.kit import abandon, batch, reboot
@@ -250,3 +253,22 @@ def test_a_store_whose_index_grows_first_gets_its_reserve(open_store: Open, path
     topic = open_store(path, durability="none").topic("t", key_index=True, compression_type="zstd")
     topic.append_many([b""] * 5000, keys=[b"%200d" % number for number in range(5000)])
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
+
+
+@pytest.mark.parametrize("size", [1000, 150_000])
+def test_the_cleaner_begins_no_rewrite_that_it_cannot_finish(store: kafkalite.Store, size: int) -> None:
+    """An unfinished one frees nothing. It used up the reserve, and then no scheduled record could be delivered."""
+    engine = engine_of(store)
+    store.alter(max_store_bytes=2 * BOUND)
+    for _ in range(3_000_000 // size):
+        store.topic("t").append(b"x" * size, delay=9999)
+    with contextlib.suppress(StoreFullError):
+        while True:
+            store.topic("filler").append(VALUE)
+    for extra in range(0, BOUND, MIB // 8):
+        store.alter(max_store_bytes=2 * BOUND + extra)
+        before = engine.read(Snapshot.log_end_offset, DELAYED_LOG)
+        if segment_space._rewrite(engine, DELAYED_LOG, segment_space._state_size(engine, DELAYED_LOG)):
+            return
+        assert engine.read(Snapshot.log_end_offset, DELAYED_LOG) == before
+    pytest.fail("there never was enough room")
