@@ -3,7 +3,8 @@
 Without a number of partitions a topic gets `num_partitions`.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from functools import cache, partial
 from typing import Any
 
 from kafkalite import config
@@ -50,6 +51,7 @@ def _create_all(request: CreateTopicsRequest, call: Call) -> list[CreatableTopic
             if name in twice:
                 raise duplicate_topic_error(name)
             call.check_creation(name)
+            budget.check_request(1)
             _check_name(name, accepted, call)
             results.append(_create(wanted, call, budget, validate_only=request.validate_only))
             accepted.add(name.replace(".", "_"))
@@ -79,12 +81,6 @@ def _create(
     topic_id = NO_UUID
     if not validate_only:
         topic_id = call.broker.topics.create(wanted.name, partitions, settings).topic_id
-    described = [
-        CreatableTopicConfigs(
-            name=one.name, value=one.value, read_only=False, config_source=one.source, is_sensitive=False
-        )
-        for one in configs.describe_topic(settings)
-    ]
     if not call.allows("TOPIC", wanted.name, "DESCRIBE_CONFIGS"):
         return CreatableTopicResult(
             name=wanted.name, error_code=0, error_message=None, topic_id=topic_id, configs=None,
@@ -92,8 +88,20 @@ def _create(
         )  # fmt: skip
     return CreatableTopicResult(
         name=wanted.name, error_code=0, error_message=None, num_partitions=partitions, replication_factor=len(brokers),
-        configs=described, topic_id=topic_id,
+        configs=_described(settings) if settings else _described_defaults(), topic_id=topic_id,
     )  # fmt: skip
+
+
+def _described(settings: Mapping[str, Any]) -> list[CreatableTopicConfigs]:
+    return [
+        CreatableTopicConfigs(
+            name=one.name, value=one.value, read_only=False, config_source=one.source, is_sensitive=False
+        )
+        for one in configs.describe_topic(settings)
+    ]
+
+
+_described_defaults = cache(partial(_described, {}))
 
 
 def _settings(wanted: CreatableTopic) -> dict[str, Any]:

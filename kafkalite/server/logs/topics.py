@@ -165,17 +165,21 @@ class PartitionBudget:
         """Count new partitions; raises `RefusalError` if they are too many. The first topic may have any number."""
         if self._existing is None:
             self._existing = self._topics.partition_count()
-        if self._added and self._added + count > MAX_PARTITIONS_PER_REQUEST:
-            raise RefusalError(
-                ErrorCode.POLICY_VIOLATION,
-                f"one request may add {MAX_PARTITIONS_PER_REQUEST} partitions: send the rest in another one",
-            )
+        self.check_request(count)
         if self._existing + self._added + count > MAX_TOTAL_PARTITIONS:
             raise RefusalError(
                 ErrorCode.POLICY_VIOLATION,
                 f"clients may create at most {MAX_TOTAL_PARTITIONS} partitions: delete unused topics",
             )
         self._added += count
+
+    def check_request(self, count: int) -> None:
+        """Raise `RefusalError` if this request may not add that many more. This reads nothing."""
+        if self._added and self._added + count > MAX_PARTITIONS_PER_REQUEST:
+            raise RefusalError(
+                ErrorCode.POLICY_VIOLATION,
+                f"one request may add {MAX_PARTITIONS_PER_REQUEST} partitions: send the rest in another one",
+            )
 
 
 def _unknown(topic_id: bytes) -> UnknownTopicIdError:
