@@ -528,6 +528,7 @@ class Topics(Protocol):
     def delete(self, name: str) -> None:
         """Delete a topic."""
 
+    @idempotent
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         """Advance the log start offset of partitions."""
 

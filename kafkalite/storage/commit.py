@@ -37,6 +37,7 @@ from kafkalite import config
 from kafkalite.common.operation import Append, Operation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
+from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CONTROL, SealedBatch
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.storage import append_rules, catalog, internal_logs
@@ -137,12 +138,18 @@ class Barrier(Operation):
 def _priority(operation: Operation) -> Priority:
     """Return which space an operation may use."""
     is_freeing = isinstance(operation, Rewrite) or (isinstance(operation, Relocation) and operation.frees)
-    if is_freeing or all(one.log_id == CATALOG_LOG for one in operation.appends):
+    others = [one for one in operation.appends if one.log_id != CATALOG_LOG]
+    if is_freeing or not others:
         return Priority.FREEING
     has_records = any(
-        one.due_ms or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in operation.appends
+        one.due_ms or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in others
     )
-    return Priority.APPEND if has_records and operation.is_limited else Priority.BOOKKEEPING
+    if has_records and operation.is_limited:
+        return Priority.APPEND
+    values = [opened(one.batch)[1].values if one.log_id < FIRST_USER_LOG else (b"",) for one in others]
+    if all(set(some) == {None} for some in values):
+        return Priority.FREEING
+    return Priority.DRAINING if any(None in some for some in values) else Priority.BOOKKEEPING
 
 
 class _Group:

@@ -8,6 +8,9 @@ Freeing space takes space: a record in the journal, pages of the index, and copi
 leave a *reserve*. A part of it is a file, which other programs cannot fill; it is truncated to release that space.
 While the reserve is in use, `SharedPage.is_full` refuses operations of a lower `Priority`, so that they do not consume
 what was released. The first of those that finds room again restores the reserve.
+
+Scheduled records, offsets and retries must be written once more before their space is free: they are delivered,
+rewritten or deleted. So twice the size of this *state* stays unused, except by the operations that do that.
 """
 
 import contextlib
@@ -17,6 +20,7 @@ from typing import Any, Final
 
 from kafkalite.config import INT64_MAX, KIB, MIB
 from kafkalite.errors import StoreFullError
+from kafkalite.storage.index import secondary
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.index_map import LOCK_FILE_SIZE, MIN_SIZE
 from kafkalite.storage.journal import segment
@@ -44,9 +48,11 @@ class Priority(IntEnum):
     APPEND = 0
     """New records: none of the reserve."""
     BOOKKEEPING = 1
-    """What consumers, the delay timer and compaction write about records that the store has already."""
-    FREEING = 2
-    """Changes of the catalog, such as deletions, and what empties a segment."""
+    """What consumers and compaction write about records that the store has already."""
+    DRAINING = 2
+    """What also removes state, such as the delivery of scheduled records."""
+    FREEING = 3
+    """Deletions, changes of the catalog, and what empties a segment."""
 
 
 class Space:
@@ -98,9 +104,18 @@ class Space:
         if priority is Priority.FREEING:
             return min(free, left if left >= 0 else free)
         whole_segment = min(self._settings()["segment_bytes"], bound // SEGMENTS_PER_BOUND)  # for the cleaner to move
-        if priority is Priority.BOOKKEEPING:
-            return min(free, left - whole_segment if left >= 0 else free) - LAST_BYTES
-        return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES
+        kept = self._kept_for_state(priority)
+        if priority:
+            return min(free, left - whole_segment if left >= 0 else free) - LAST_BYTES - kept
+        kept += min(kept, 2 * whole_segment)  # for the state in the segment that is granted now
+        return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES - kept
+
+    def _kept_for_state(self, priority: Priority) -> int:
+        """Return the room that an operation must leave for removing the state of the internal logs."""
+        if priority >= Priority.DRAINING:
+            return 0
+        with self._index.reading, self._index.snapshot() as transaction:
+            return 2 * secondary.total(transaction, secondary.STATE_BYTES)
 
     def is_over(self) -> bool:
         """Return whether the store is larger than its bound."""
@@ -147,7 +162,7 @@ class Space:
             self._hold(RESERVE_BYTES)
             self._page.is_full[0] = Priority.APPEND
         elif priority is Priority.FREEING or (
-            priority and self.room(Priority.FREEING) >= segment.FIRST_SIZE + INDEX_STEP
+            priority and self.room(Priority.FREEING) - self._kept_for_state(priority) >= segment.FIRST_SIZE + INDEX_STEP
         ):
             self._page.is_full[0] = priority
         else:
@@ -167,8 +182,8 @@ class Space:
 
     def release(self, size: int) -> bool:
         """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""
-        is_last = self.room(Priority.BOOKKEEPING) < size
-        self._page.is_full[0] = Priority.FREEING if is_last else Priority.BOOKKEEPING
+        with_room = (one for one in (Priority.BOOKKEEPING, Priority.DRAINING) if self.room(one) >= size)
+        self._page.is_full[0] = next(with_room, Priority.FREEING)
         return _shorten_reserve(self._locate(), size)
 
     def _release_for_index(self) -> bool:
@@ -192,6 +207,11 @@ class Space:
     def _full(self, size: int) -> StoreFullError:
         place, bound = self._locate(), self._bound()
         fix = "delete records or lower their retention"
+        if (state := self._kept_for_state(Priority.APPEND) // 2) > self.used_bytes() // 16:
+            fix = (
+                f"delete the groups or topics whose offsets, retries and scheduled records take {state} bytes and need "
+                "several times that"
+            )
         if bound and self._segments.is_single_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
             return StoreFullError(
                 f"{place.path} has no free range of {size} bytes in one piece, and max_store_bytes={bound} keeps the "

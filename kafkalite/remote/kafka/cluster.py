@@ -226,6 +226,8 @@ class KafkaCluster:
             try:
                 return {key: self.outcome(future, what) for key, future in futures.items()}
             except KafkaliteError as error:
+                if isinstance(error, KafkaTimeoutError) and "request_timeout" not in options:
+                    self._admins.pop(lifecycle.forks, None)  # it may keep waiting for a controller that is gone
                 if code_of(error) != KafkaError.NOT_CONTROLLER or deadline.passed():
                     raise
             clock.sleep(POLL_SECONDS)

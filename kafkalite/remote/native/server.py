@@ -77,12 +77,6 @@ class ServerTopics:
         else:
             alter()
 
-    def delete(self, name: str) -> None:
-        self._kafka.delete(name)
-
-    def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
-        self._kafka.delete_records(topic, before)
-
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         return self._bounds(topic, partitions, is_committed=False)
 

@@ -15,6 +15,7 @@ that is not zero. Most are counted once, and only their keys matter.
     SHARE_GROUPS        topic id, group id                    1 for each partition with state, and for an assignment
     SCHEDULED_COUNT     queue                                 1 for each scheduled record
     QUEUES_BY_DUE       first due time (8), queue             the time is 0 if the queue's topic was deleted
+    STATE_BYTES                                               the size of each row of logs 1 to 4 (`storage.space`)
 
 `write` keeps them current, in the transaction that changes the primary rows. A recovery calls `rebuild` instead, so
 `check` compares the results of both.
@@ -22,7 +23,7 @@ that is not zero. Most are counted once, and only their keys matter.
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import lmdb
 import msgpack
@@ -42,6 +43,7 @@ GROUPS_BY_TOPIC: Final = SECONDARY + b"o"
 SHARE_GROUPS: Final = SECONDARY + b"s"
 SCHEDULED_COUNT: Final = SECONDARY + b"c"
 QUEUES_BY_DUE: Final = SECONDARY + b"d"
+STATE_BYTES: Final = SECONDARY + b"b"
 
 MAX_KEY_SIZE: Final = 511
 ROWS_PER_TRANSACTION: Final = 10_000
@@ -80,6 +82,7 @@ def folded(name: bytes) -> bytes:
 def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
     """Set rows, or delete those whose value is None, and update the secondary rows."""
     amounts: _Amounts = {}
+    state_bytes = 0
     queues: dict[bytes, int] = {}  # those whose first due time may change, each with the change of its length
 
     def touch(queue: bytes) -> None:
@@ -90,9 +93,13 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
     for key, value in rows:
         if key.startswith(_SCHEDULED):  # they come by the thousand
             touch(queue := key[2 : -SUFFIX.size])
-            queues[queue] += -transaction.delete(key) if value is None else transaction.replace(key, value) is None
+            old: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
+            queues[queue] += (value is not None) - (old is not None)
+            state_bytes += _size(key, value) - _size(key, old)
             continue
         old = index.get(transaction, key)
+        if key[:1] == STATE:
+            state_bytes += _size(key, value) - _size(key, old)
         if key.startswith(_BY_VALUE if old is not None and value is not None else _SOURCES):
             for version, sign in ((old, -1), (value, 1)):
                 if version is not None:
@@ -105,8 +112,12 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
             transaction.put(key, value)
     for queue, added in queues.items():
         _count(amounts, [(SCHEDULED_COUNT + queue, added), *_first_due(transaction, queue)], 1)
-    if amounts:
-        _add(transaction, amounts)
+    if amounts or state_bytes:
+        _add(transaction, amounts | {STATE_BYTES: state_bytes})
+
+
+def _size(key: bytes, value: bytes | None) -> int:
+    return 0 if value is None else len(key) + len(value)
 
 
 def rebuild(target: Index) -> None:
@@ -119,6 +130,8 @@ def rebuild(target: Index) -> None:
         for key, value in rows:
             if table == SECONDARY:
                 amounts[key] = -int.from_bytes(value, signed=True)
+            elif table == STATE:
+                _count(amounts, [(STATE_BYTES, _size(key, value))], 1)
             elif table == SCHEDULED_COUNT:
                 _count(amounts, _first_due(transaction, key[len(table) :]), 1)
             else:
@@ -126,7 +139,7 @@ def rebuild(target: Index) -> None:
         _add(transaction, amounts)
         return key and key + b"\0"
 
-    for table in (SECONDARY, *_SOURCES, SCHEDULED_COUNT):
+    for table in (SECONDARY, STATE, *_SOURCES, SCHEDULED_COUNT):
         start = table
         while start:
             start = target.write(step, table, start)

@@ -354,6 +354,8 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Topics.choose_partitions, (topic, 2)),
         (Topics.alter, (topic, {"retention_ms": 1}, None)),
         (Topics.alter, (topic, {}, 2)),
+        (Topics.delete, ("missing",)),
+        (Topics.delete_records, (topic, {0: 0})),
         (Topics.scheduled, (topic, b"")),
         (Topics.scheduled_count, (topic,)),
         (Admin.groups, (["g"],)),
@@ -377,7 +379,7 @@ def test_a_method_is_implemented_by_the_client_or_the_server() -> None:
 
 
 def test_only_the_methods_in_the_table_can_be_called(store: kafkalite.Store, connection: ClusterConnection) -> None:
-    for name in ("Topics.delete", "Admin.add_user", "Topics.__init__", ""):
+    for name in ("Topics.bounds", "Admin.add_user", "Topics.__init__", ""):
         with pytest.raises(UnsupportedError):
             connection.call(ADMIN, AdminRequest(method=name, arguments=msgpack.packb({"name": "t"})))
     assert store.topics() == ["t"]

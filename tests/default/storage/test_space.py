@@ -213,6 +213,44 @@ def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: 10 * count})
 
 
+@pytest.mark.parametrize("settings", [{}, {"retention_bytes": 200_000}], ids=["permanent", "retention"])
+def test_an_accepted_scheduled_record_has_room_for_its_delivery(
+    store: kafkalite.Store, path: Path, manual_clock: ManualClock, settings: dict[str, int]
+) -> None:
+    topic, chooser = store.topic("t", config=settings), random.Random(2)
+    with bounded(path):
+        count = fill(lambda _: topic.append(b"x" * int(10 * 20_000 ** chooser.random()), delay=chooser.randint(1, 9)))
+        manual_clock.advance(20)
+    assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: count})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deleted", ["groups", "topic"])
+@pytest.mark.parametrize("state", ["offsets", "retries"])
+def test_a_store_that_groups_have_filled_can_delete_them(
+    store: kafkalite.Store, path: Path, state: str, deleted: str
+) -> None:
+    topic = store.topic("t", partitions=500 if state == "offsets" else 1)
+    topic.append_many([b"x"] * 2000)
+
+    def retry_all(number: int) -> None:
+        with store.share_group(f"g{number}", topic) as queue:
+            while records := queue.poll(500, timeout=0):
+                for record in records:
+                    queue.release(record, delay=9999 + record.offset)
+                queue.commit()
+
+    offsets = {kafkalite.TopicPartition("t", partition): 0 for partition in range(500)}
+    with bounded(path):
+        fill(retry_all if state == "retries" else lambda number: store.admin.alter_offsets(f"g{number}", offsets))
+        with pytest.raises(StoreFullError, match="delete the groups or topics whose offsets, retries and scheduled"):
+            topic.append(b"x")
+        for group in store.admin.groups() if deleted == "groups" else ():
+            store.admin.delete_group(group.group_id)
+        store.delete_topic("t")
+        store.topic("other").append_many([VALUE] * 10)
+
+
 def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkalite.Store) -> None:
     topic, other = store.topic("t"), store.topic("other")
     fill(lambda _: topic.append_many([b"x" * 2000] * 50, delay=9999))
@@ -259,14 +297,11 @@ def test_a_store_whose_index_grows_first_gets_its_reserve(open_store: Open, path
 def test_the_cleaner_begins_no_rewrite_that_it_cannot_finish(store: kafkalite.Store, size: int) -> None:
     """An unfinished one frees nothing. It used up the reserve, and then no scheduled record could be delivered."""
     engine = engine_of(store)
-    store.alter(max_store_bytes=2 * BOUND)
+    store.alter(max_store_bytes=4 * BOUND)
     for _ in range(3_000_000 // size):
         store.topic("t").append(b"x" * size, delay=9999)
-    with contextlib.suppress(StoreFullError):
-        while True:
-            store.topic("filler").append(VALUE)
     for extra in range(0, BOUND, MIB // 8):
-        store.alter(max_store_bytes=2 * BOUND + extra)
+        store.alter(max_store_bytes=max(BOUND, engine.space.used_bytes() + extra))
         before = engine.read(Snapshot.log_end_offset, DELAYED_LOG)
         if segment_space._rewrite(engine, DELAYED_LOG, segment_space._state_size(engine, DELAYED_LOG)):
             return

@@ -141,7 +141,8 @@ def reuse(scribe: ScenarioWriter) -> None:
     for sizes in ((9000, 9000, 20_000), (5000, 14_000, 9000, 9000), (30_000, 5000)):
         scribe.create_topic("t", 1)
         for size in sizes:
-            scribe.append("t", 0, imitation(scribe.store, "kept", size))
+            scaled = min(size * segment.FIRST_SIZE // SMALL_SEGMENT, 1_000_000)
+            scribe.append("t", 0, imitation(scribe.store, "kept", scaled))
             starts |= {one.number: one.start for one in engine_of(scribe.store).journal.segments.extents()}
         scribe.delete_topic("t")
         scribe.clean()
