@@ -207,11 +207,8 @@ class Space:
     def _full(self, size: int) -> StoreFullError:
         place, bound = self._locate(), self._bound()
         fix = "delete records or lower their retention"
-        if (state := self._kept_for_state(Priority.APPEND) // 2) > self.used_bytes() // 16:
-            fix = (
-                f"delete the groups or topics whose offsets, retries and scheduled records take {state} bytes and need "
-                "several times that"
-            )
+        if (kept := self._kept_for_state(Priority.APPEND)) > self.used_bytes() // 8:
+            fix = f"delete the groups or topics whose offsets, retries and scheduled records keep {kept} bytes reserved"
         if bound and self._segments.is_single_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
             return StoreFullError(
                 f"{place.path} has no free range of {size} bytes in one piece, and max_store_bytes={bound} keeps the "
@@ -220,7 +217,8 @@ class Space:
         if not bound or _free_bytes(place) < bound - self.used_bytes():
             return StoreFullError(
                 f"the disk of {place.path} is full: {_free_bytes(place)} bytes are free, but the store needs "
-                f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES}: free space, or {fix}, then try again"
+                f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES + kept}: free space, or {fix}, then try "
+                "again"
             )
         unused, length = self._index.unused_bytes(), self._index.map.length()
         if unused > max(MIB, length // 3) and length - unused < self.room(Priority.FREEING):
