@@ -350,7 +350,9 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
         segments.remove([extent.number for extent in segments.extents()])
         disk.flush_directory(place.directory)  # a segment without a superblock would belong to no store
     else:
-        disk.truncate(fd, 0)
+        if disk.file_size(fd):
+            disk.truncate(fd, 0)
+            disk.flush(fd)  # or the old segment's header could survive in a file that is too short for it
         disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)
     header = Header(store_id, 1, segment.FIRST_SIZE, 0, clock.now_ms(), 0, 0)
     segments.prepare(1, header.size, zeros=settings.get("durability") != "none")

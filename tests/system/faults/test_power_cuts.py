@@ -509,8 +509,8 @@ def test_canary_an_engine_that_does_not_flush_its_commits(workshop: Path, monkey
 
 
 @pytest.mark.full
-def test_canary_a_segment_freed_before_it_is_marked(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Journal, "write_mark", lambda *_: None)
+def test_canary_a_segment_freed_before_it_is_unlinked(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Journal, "link", lambda *_: None)
     recording = told("cleaning", "s.klite", "commit", workshop)
     assert sum(judged(recording, workshop)) > 0
 
