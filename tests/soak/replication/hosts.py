@@ -173,14 +173,14 @@ class Fault:
 
     def damage_segment(self) -> None:
         """Flip a bit of the oldest frame, and wait until the store was replaced, or the cleaner freed that frame."""
-        at, mark_size = segment.MARK_AT, segment.HEADER_SIZE - segment.MARK_AT  # a freed segment has a mark
+        at = segment.HEADER_SIZE
         for path in sorted(self._hosts.store(self._victim).glob("*.segment")):
             found = _read(path, at)
-            if any(found) and not any(found[:mark_size]):
+            if any(found):
                 damaged = bytearray(found)
-                damaged[mark_size + 10] ^= 1
+                damaged[10] ^= 1
                 with path.open("r+b") as file:
-                    os.pwrite(file.fileno(), damaged[mark_size:], segment.HEADER_SIZE)
+                    os.pwrite(file.fileno(), damaged, at)
                 end = time.monotonic() + MAX_OUTAGE_S
                 while _read(path, at) == damaged:
                     assert time.monotonic() < end, f"{path} stays damaged"

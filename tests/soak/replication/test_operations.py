@@ -124,6 +124,8 @@ class Load:
         assert not self._failures
         while len({row.published for row in self._hosts.status()}) > 1:
             time.sleep(0.1)
+        for name in NAMES:  # processes with different index schemas cannot share a store
+            assert self._hosts.wait(name, terminate=True) == 0
         for topic, acknowledged in self._acknowledged.items():
             assert acknowledged == [(number, b"%d" % number) for number in range(len(acknowledged))]
             for name in NAMES:

@@ -231,7 +231,7 @@ def test_another_host_leads_if_the_disk_of_the_leader_is_full(
     node = hosts.node("a")
     assert node.leader is not None
     node.leader.stop("the index could not be written")
-    until(lambda: "leader" in (hosts.roles()["b"], hosts.roles()["c"]))
+    until(lambda: "leader" in map(hosts.roles().get, "bc"))
 
 
 @needs_etcd

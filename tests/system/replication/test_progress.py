@@ -72,6 +72,7 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path, etcd: str) -> N
 def test_if_the_followers_are_full_the_leader_serves_reads_and_deletions(tmp_path: Path, etcd: str, size: str) -> None:
     mount_disks(tmp_path, [size, "12m", "12m"])
     with replicas(tmp_path, "--etcd", etcd) as hosts, kafkalite.connect(hosts.url) as store:
+        hosts.leader()  # a follower that is not in sync yet is not asked for room
         topic, before = store.topic("t", key_index=True), hosts.status()[0]
         with contextlib.suppress(kafkalite.StoreFullError):
             while True:
