@@ -82,6 +82,7 @@ from kafkalite.replication.watchdog import Watchdog
 from kafkalite.server.cluster_metadata import ForwardedRequest
 from kafkalite.server.monitoring import Counters
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.opening import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
@@ -331,7 +332,10 @@ class ReplicationNode:
             try:
                 self.engine.reserve(message.position)
             except StoreFullError:
+                self.watchdog.refused_bytes = message.position
                 return FULL
+            if message.position > FIRST_SIZE:  # the leader may choose smaller segments now
+                self.watchdog.refused_bytes = 0
         return b"" if self.watchdog.could_lead else STALLED
 
     def _append(self, data: Message) -> bool:

@@ -14,6 +14,7 @@ from typing import Final
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.space import Priority
 from kafkalite.system import clock
 
 CHECK_SECONDS: Final = 1.0
@@ -32,6 +33,8 @@ class Watchdog:
         """When the attempts began that have not succeeded yet."""
         self._progress_at = 0.0
         self._error = ""
+        self.refused_bytes = 0
+        """The size of a segment that the leader has asked for in vain. A smaller one may still fit."""
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="kafkalite-watchdog", daemon=True)
         self._thread.start()
@@ -61,6 +64,12 @@ class Watchdog:
         self._closing.set()
         self._thread.join()
 
+    def _check_room(self) -> None:
+        if size := self.refused_bytes:
+            if self._engine.space.room(Priority.APPEND) + self._engine.positions().spare_size < size:
+                raise StoreFullError(f"there is still no room for a segment of {size} bytes")
+            self.refused_bytes = 0
+
     def _run(self) -> None:
         is_cleaning = threading.Lock()
         written, write_count, checks_left = 0, -1, 0
@@ -73,6 +82,7 @@ class Watchdog:
                 if is_in_doubt or self._engine.journal.write_count != write_count:
                     checks_left = CHECKS_AFTER_WORK
                 self._engine.check_disk(CHECK_SECONDS, writes=checks_left > 0)
+                self._check_room()
             except StoreBusyError:
                 pass
             except StoreFullError:
