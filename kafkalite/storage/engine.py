@@ -39,7 +39,7 @@ from kafkalite.log import FailureGuard, log
 from kafkalite.storage import catalog, opening, space
 from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace, Trim
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.index import checkpoint, index
+from kafkalite.storage.index import checkpoint, index, index_map
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
@@ -503,13 +503,15 @@ class Engine:
     def _shrink_index(self) -> None:
         """Give back the space that the index needed in the past: LMDB never shrinks its file."""
         unused, length = self.index.unused_bytes(), self.index.map.length()
-        is_worthwhile = unused >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3))
+        gain = min(unused, length - index_map.MIN_SIZE)
+        is_worthwhile = gain >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3))
         if is_worthwhile and length - unused < self.space.room(Priority.FREEING):
             with _registry():  # neither a fork nor the last close comes in between
                 self.check_open()
                 self._opened = self.locks.recover.holding(
                     DEFAULT_TIMEOUT, opening.shrink_index, self.current_location(), self._opened, self._room_for_copy
                 )
+            self.locks.write.holding(DEFAULT_TIMEOUT, self.space.refill)
 
     @contextlib.contextmanager
     def _room_for_copy(self) -> Iterator[None]:

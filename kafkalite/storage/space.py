@@ -158,8 +158,9 @@ class Space:
 
         `size` is that of a segment that is known to fit.
         """
-        if size or self.room(Priority.APPEND) >= 0:
-            self._hold(RESERVE_BYTES)
+        room, last = self.room(Priority.APPEND), self.room(Priority.FREEING)
+        if size or room >= 0 or (last >= LAST_BYTES and self._has_free_range(room)):
+            self._hold(min(RESERVE_BYTES, last))
             self._page.is_full[0] = Priority.APPEND
         elif priority is Priority.FREEING or (
             priority and self.room(Priority.FREEING) - self._kept_for_state(priority) >= segment.FIRST_SIZE + INDEX_STEP
@@ -167,6 +168,10 @@ class Space:
             self._page.is_full[0] = priority
         else:
             raise self._full(0)
+
+    def _has_free_range(self, room: int) -> bool:
+        """Return whether a single file without holes has grown into the reserve, and has freed that much since."""
+        return room < 0 < self._segments.fit(segment.FIRST_SIZE, segment.FIRST_SIZE, room)
 
     def refill(self) -> None:
         """While the reserve is in use, take back what a cleaning has freed, before another program does."""
@@ -223,7 +228,8 @@ class Space:
         unused, length = self._index.unused_bytes(), self._index.map.length()
         if unused > max(MIB, length // 3) and length - unused < self.room(Priority.FREEING):
             fix += ", close the store in any other process so that its index can shrink"
-        if self._segments.is_single_file and disk.used_bytes(place.file) > bound:
+        is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
+        if is_too_long or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"
         return StoreFullError(
             f"{place.path} is full: it uses {self.used_bytes()} bytes, and max_store_bytes={bound} leaves no room for "

@@ -97,10 +97,18 @@ def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
+@pytest.mark.parametrize("has_holes", [True, False])
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_reopening_a_full_store_does_not_use_up_its_reserve(
-    store: kafkalite.Store, open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
+    store: kafkalite.Store,
+    open_store: Open,
+    path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    is_killed: bool,
+    has_holes: bool,
 ) -> None:
+    if not has_holes:
+        monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     with bounded(path):
         for life in range(6):
             topic = store.topic("t")
@@ -157,6 +165,16 @@ def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_t
     assert disk.path_size(resolve(path).reserve) == held
 
 
+def test_an_index_within_its_first_map_is_not_copied(store: kafkalite.Store, path: Path) -> None:
+    """That gains nothing, and used up the reserve of a full disk."""
+    topic = store.topic("t")
+    topic.append_many([VALUE] * 20)
+    before = disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)
+    engine_of(store)._shrink_index()
+    assert (disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)) == before
+
+
+@pytest.mark.needs("holes")
 def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
     store = open_store(path, durability="none")
     topic = store.topic("t", retention_bytes=MIB)
