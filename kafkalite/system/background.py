@@ -53,6 +53,17 @@ def _interruptible(wait: Callable[[], T]) -> T:
         raise
 
 
+def get_within(queue: "SimpleQueue[T]", seconds: float | None) -> T:
+    """Return the next item, for the only consumer of a queue; raises `Empty` after `seconds`.
+
+    After an item was taken, `get` wakes once without one. If its timeout has passed by then, CPython 3.11 waits
+    forever. `get_nowait` consumes that wake-up.
+    """
+    with contextlib.suppress(Empty):
+        return queue.get_nowait()
+    return queue.get(timeout=seconds)
+
+
 class BackgroundThread:
     """Runs tasks in the order in which they are due."""
 
@@ -138,7 +149,7 @@ class BackgroundThread:
     def _next(self, seconds: float, worker: greenlets.GreenletWorker | None) -> _Task:
         """Return the next submitted task; raises `Empty` after `seconds`."""
         if worker is None:
-            return self._submitted.get(timeout=seconds)
+            return get_within(self._submitted, seconds)
         deadline = clock.Deadline(seconds)
         while self._submitted.empty() and worker.wait(deadline.left()) and not deadline.passed():
             pass

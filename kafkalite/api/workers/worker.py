@@ -65,7 +65,7 @@ from kafkalite.api.workers.messages import (
 from kafkalite.api.workers.share_work import ShareWork
 from kafkalite.backend import ShareConfig
 from kafkalite.errors import ConfigError
-from kafkalite.system import clock, signals
+from kafkalite.system import background, clock, signals
 
 EXIT_SECONDS: Final = 2.0
 """How long leftover threads and tasks may delay a worker's exit."""
@@ -323,7 +323,7 @@ class WorkerProcess:
         """Settle the attempts that have ended. Wait at most this long for the first."""
         with suppress(Empty):
             while self._running:
-                self._settle(self._ended.get(timeout=seconds))
+                self._settle(background.get_within(self._ended, seconds))
                 seconds = 0
 
     def _finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
