@@ -25,7 +25,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import identified_topic, on_leader
 from kafkalite.server.limits import MAX_FILTERS, Limits
-from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_partition_count
+from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_may_trim, check_partition_count
 from kafkalite.stats import PartitionStats
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.access.acls import read_acls, restriction
@@ -160,6 +160,11 @@ def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], par
     _public(call, topic).alter(partitions=partitions, config=settings)
 
 
+def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) -> None:
+    check_may_trim(topic)
+    _public(call, topic).delete_records(before)
+
+
 def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
     queue = delayed.queue_of(topic)
     return call.broker.engine.read(delayed.page, queue, after[: len(queue) + SUFFIX.size])
@@ -229,8 +234,7 @@ _ROWS: Final = (
     Method(Topics.alter, _may_alter_topic, MAINTENANCE, _alter_topic),
     Method(Topics.delete, _needs("DELETE", "TOPIC"), MAINTENANCE,
            lambda call, name: call.broker.store.delete_topic(call.broker.topics.find(name).name)),
-    Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE,
-           lambda call, topic, before: _public(call, topic).delete_records(before)),
+    Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE, _delete_records),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            lambda call, topic: delayed.count(call.broker.engine, topic)),

@@ -13,11 +13,11 @@ from kafkalite.protocol.apis.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
-from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
+from kafkalite.server.logs.topics import check_may_trim
 from kafkalite.system.loop.threads import MAINTENANCE
 
 ALL = -1
@@ -43,10 +43,7 @@ def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> 
     """Delete from the partitions of a topic in one commit."""
     try:
         topic = call.topic(name)
-        if "delete" not in topic.settings["cleanup_policy"]:
-            raise RefusalError(
-                ErrorCode.POLICY_VIOLATION, f"topic {name!r} is only compacted: add delete to its cleanup.policy"
-            )
+        check_may_trim(topic)
         results = [_planned(topic, one, call) for one in wanted]
         accepted = sorted((one.partition_index, one.low_watermark) for one in results if not one.error_code)
         if accepted:

@@ -182,5 +182,13 @@ class PartitionBudget:
             )
 
 
+def check_may_trim(topic: TopicState) -> None:
+    """Refuse a client's deletion of records from a topic that is only compacted, as Kafka does."""
+    if "delete" not in topic.settings["cleanup_policy"]:
+        raise RefusalError(
+            ErrorCode.POLICY_VIOLATION, f"topic {topic.name!r} is only compacted: add delete to its cleanup.policy"
+        )
+
+
 def _unknown(topic_id: bytes) -> UnknownTopicIdError:
     return UnknownTopicIdError(f"there is no topic with id {topic_id.hex()}: it was deleted, or is in another store")

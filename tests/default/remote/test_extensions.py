@@ -385,6 +385,16 @@ def test_only_the_methods_in_the_table_can_be_called(store: kafkalite.Store, con
     assert store.topics() == ["t"]
 
 
+def test_records_of_a_topic_that_is_only_compacted_cannot_be_deleted(
+    store: kafkalite.Store, connection: ClusterConnection
+) -> None:
+    table = store.topic("table", cleanup_policy="compact")
+    table.append(b"value", key=b"key")
+    with pytest.raises(kafkalite.KafkaliteError, match="is only compacted"):
+        extensions.call(connection, Topics.delete_records, extensions.call(connection, Topics.get, "table"), {0: 1})
+    assert table.beginning_offsets() == {0: 0}
+
+
 def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnection, topic: TopicState) -> None:
     """An exception in a handler would close the connection, and raise `OutcomeUnknownError` here."""
     numbers = [-1, 0, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), float("nan"), True, None]
