@@ -90,8 +90,7 @@ class RemoteBackend:
         server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name
-        kafka_topics = KafkaTopics(cluster, connection)
-        self.topics: Topics = kafka_topics if server is None else ServerTopics(server, kafka_topics)
+        self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)
         kafka_admin = KafkaAdmin(cluster, self.topics, connection.offset_metadata)
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
         self._server = server

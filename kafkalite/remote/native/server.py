@@ -15,7 +15,7 @@ from kafkalite.model import Acl, GroupInfo
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.remote.kafka.admin import KafkaAdmin
-from kafkalite.remote.kafka.topics import KafkaTopics, RemoteTopicStates
+from kafkalite.remote.kafka.topics import RemoteTopicStates
 from kafkalite.remote.native import extensions
 from kafkalite.remote.native.access import ServerAccess
 from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
@@ -38,10 +38,9 @@ def _forwarded(method: Callable[..., Any], connection: ClusterConnection) -> Cal
 class ServerTopics:
     """The `Topics` of a kafkalite server."""
 
-    def __init__(self, connection: ClusterConnection, kafka: KafkaTopics) -> None:
+    def __init__(self, connection: ClusterConnection) -> None:
         self._connection = connection
         self._states = RemoteTopicStates(METADATA_SECONDS)
-        self._kafka = kafka
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         return _forwarded(getattr(Topics, name), self._connection)

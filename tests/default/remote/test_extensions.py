@@ -430,7 +430,7 @@ def test_a_change_is_never_sent_twice(
     connection: ClusterConnection, topic: TopicState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first request could arrive last, and undo a later change."""
-    topics, admin = ServerTopics(connection, Mock()), ServerAdmin(connection, Mock())
+    topics, admin = ServerTopics(connection), ServerAdmin(connection, Mock())
     changes = [lambda: topics.alter(topic, {"retention_ms": 1}, None), lambda: admin.alter({"flush_interval_ms": 7})]
     call, sent = connection_module.BrokerLink.call, set[str]()
 
