@@ -21,6 +21,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.platform import native
+from tests.conftest import has
 from tests.default.storage.kit import abandon, batch, reboot
 from tests.kit.manual_clock import ManualClock
 
@@ -174,9 +175,10 @@ def test_an_index_within_its_first_map_is_not_copied(store: kafkalite.Store, pat
     assert (disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)) == before
 
 
-@pytest.mark.needs("holes")
 def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
     store = open_store(path, durability="none")
+    if path.is_file() and not has("holes"):
+        pytest.skip("without holes, a single file keeps its space until a vacuum")
     topic = store.topic("t", retention_bytes=MIB)
     for _ in range(2 * BOUND // len(VALUE)):
         topic.append(VALUE)
