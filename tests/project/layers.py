@@ -36,7 +36,7 @@ LAYERS: Final = (
     "server backup",
     "replication",
     "kafkalite",
-    "sql registry mirror metrics",
+    "sql registry mirror metrics contrib",
     "console",
     "cli pytest_plugin",
     "__main__",
@@ -45,7 +45,7 @@ LAYERS: Final = (
 MUTUAL_TYPES: Final = ("api", "aio")
 """The public classes return each other, so in these packages an import for types may close a cycle."""
 
-APPLICATIONS: Final = "sql mirror console"
+APPLICATIONS: Final = "sql mirror console contrib"
 """These packages use only `PUBLIC`."""
 PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats")
 
@@ -96,6 +96,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "pandas": {"api.query_result": "the return type of `df`"},
     "polars": {"api.query_result": "the return type of `pl`"},
     "obstore": {"backup.bucket": "object storage (extra `backup`)"},
+    "eventsourcing": {"contrib.eventsourcing": "its persistence module (extra `eventsourcing`)"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
     "typing_extensions": {
         "formats.serde": "TypeForm, which only type checkers see",

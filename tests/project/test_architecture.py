@@ -30,6 +30,7 @@ OPTIONAL = (
     "registry",
     "mirror",
     "metrics.py",
+    "contrib",
     "console",
     "cli",
     "pytest_plugin.py",

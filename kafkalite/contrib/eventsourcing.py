@@ -1,0 +1,348 @@
+"""A persistence module for the `eventsourcing` package. It needs the extra `eventsourcing`.
+
+    PERSISTENCE_MODULE=kafkalite.contrib.eventsourcing
+    KAFKALITE_STORE=bank.klite
+
+The application `Bank` has the topics `bank_events`, `bank_snapshots` and `bank_tracking`, with one partition and a key
+index each. An event or a snapshot is one record:
+
+    key       the aggregate's id, as text
+    value     the event's state
+    headers   `version`; `type`, which the package calls the event's topic; sometimes `highest`
+    offset    the notification id, minus 1
+
+Versions are unique, but need not arrive in order: two processes may take snapshots at the same time. A record that
+follows a higher version of its key names the highest one in `highest`. So a key's last record has what an insert must
+check, and a query reads backward only as far as an earlier record could match.
+"""
+
+import json
+import traceback
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain, islice, pairwise
+from operator import attrgetter
+from typing import Any, Final, TypeVar
+from uuid import UUID
+
+import kafkalite
+from kafkalite import Record, Store, Transaction
+from kafkalite.errors import KafkaliteError, OffsetConflictError, UsageError, missing_extra
+
+try:
+    from eventsourcing import persistence
+    from eventsourcing.persistence import IntegrityError, Notification, StoredEvent, Tracking
+    from eventsourcing.utils import Environment, EnvType, resolve_topic, strtobool
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(missing_extra(__name__, "eventsourcing", error), name=error.name) from error
+
+__all__ = ["AggregateRecorder", "ApplicationRecorder", "Factory", "ProcessRecorder", "TrackingRecorder"]
+
+STOP_CHECK_SECONDS: Final = 0.1
+"""How often an idle subscription checks whether it was stopped. A new event wakes it at once."""
+
+R = TypeVar("R", bound="_Recorder")
+
+
+@contextmanager
+def _translated_errors() -> Iterator[None]:
+    """Raise the package's errors, with kafkalite's as their cause."""
+    try:
+        yield
+    except KafkaliteError as error:
+        kind = persistence.ProgrammingError if isinstance(error, UsageError) else persistence.OperationalError
+        raise kind(str(error)) from error
+
+
+def _versions(record: Record[str, bytes]) -> tuple[int, int]:
+    """Return a record's version, and the highest version of its key up to this record."""
+    headers: dict[str, Any] = dict(record.headers)
+    return int(headers["version"]), int(headers.get("highest", headers["version"]))
+
+
+class _Recorder:
+    def __init__(self, store: Store, name: str, *, create: bool = True, id_type: type[UUID | str] = UUID) -> None:
+        self.store = store
+        self._name = name
+        self._create = create
+        self._id_type = id_type
+
+    @_translated_errors()
+    def _topic(self, purpose: str, value: type, **settings: Any) -> kafkalite.Topic[str, Any]:
+        name = f"{self._name}_{purpose}"
+        return self.store.topic(
+            name, key=str, value=value, partitions=1, create=self._create, key_index=True, **settings
+        )
+
+
+class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
+    """Records the events or the snapshots of aggregates.
+
+    Attributes:
+        store: The open store.
+        topic: The topic that has the records. Its keys are the ids of aggregates, as `str`.
+    """
+
+    def __init__(self, store: Store, name: str, *, purpose: str = "events", **options: Any) -> None:
+        super().__init__(store, name, **options)
+        self.topic = self._topic(purpose, bytes)
+
+    def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int] | None:
+        """Append events atomically. Raises `IntegrityError` if an aggregate already has one of the versions."""
+        self._insert(stored_events, kwargs.get("tracking"))
+        return None
+
+    @_translated_errors()
+    def _insert(self, events: Sequence[StoredEvent], tracking: Tracking | None) -> list[int]:
+        if len({(str(event.originator_id), event.originator_version) for event in events}) < len(events):
+            raise IntegrityError("two of the events have the same aggregate and version: nothing was stored")
+        while True:
+            with suppress(OffsetConflictError):  # another writer was first: the next attempt checks its records too
+                with self.store.transaction() as transaction:
+                    if tracking is not None and isinstance(self, TrackingRecorder):
+                        self.track(transaction, tracking)
+                    sent = [self._send(transaction, event) for event in events]
+                return [delivery.result().offset + 1 for delivery in sent]
+
+    def _send(self, transaction: Transaction, event: StoredEvent) -> kafkalite.Delivery[kafkalite.RecordMetadata]:
+        key, version = str(event.originator_id), event.originator_version
+        headers = {"version": b"%d" % version, "type": event.topic.encode()}
+        last = transaction.get(self.topic, key)
+        if last is not None and (highest := _versions(last)[1]) >= version:
+            if highest == version or self.select_events(key, gt=version - 1, lte=version):
+                raise IntegrityError(f"aggregate {key} already has version {version}: load it again, and retry")
+            headers["highest"] = b"%d" % highest
+        return transaction.send(self.topic, event.state, key=key, headers=headers)
+
+    @_translated_errors()
+    def select_events(
+        self,
+        originator_id: UUID | str,
+        *,
+        gt: int | None = None,
+        lte: int | None = None,
+        desc: bool = False,
+        limit: int | None = None,
+    ) -> Sequence[StoredEvent]:
+        """Return an aggregate's events with versions above `gt` and up to `lte`, sorted by version."""
+        key = str(originator_id)
+        typed_id = self._id_type(key)
+
+        def matches(records: Iterable[Record[str, bytes]]) -> list[StoredEvent]:
+            events = []
+            for record in records:
+                headers: dict[str, Any] = dict(record.headers)
+                version = int(headers["version"])
+                if (gt is None or version > gt) and (lte is None or version <= lte):
+                    events.append(StoredEvent(typed_id, version, headers["type"].decode(), record.value))
+            return sorted(events, key=attrgetter("originator_version"), reverse=desc)[:limit]
+
+        if gt is None and not (desc and limit):
+            return matches(self.topic.read(key=key))
+        last = self.topic.get(key)
+        records, count = [] if last is None else [last], 1
+        while True:
+            found = matches(records)
+            if len(records) < count:
+                return found
+            version, highest = _versions(records[0])
+            highest_unread = highest - 1 if highest == version else highest
+            is_full = desc and limit and len(found) == limit and found[-1].originator_version > highest_unread
+            if is_full or (gt is not None and gt >= highest_unread):
+                return found
+            count = 4 * count if gt is None or (desc and limit) else max(2 * count, count + highest_unread - gt)
+            records = list(self.topic.tail(count, key=key))
+
+
+class ApplicationRecorder(AggregateRecorder, persistence.ApplicationRecorder):
+    """Records the events of an application, and reads them in the order in which they were committed."""
+
+    def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int]:
+        """Append events atomically, and return their notification ids. Raises `IntegrityError` for a known version."""
+        return self._insert(stored_events, kwargs.get("tracking"))
+
+    @_translated_errors()
+    def select_notifications(
+        self,
+        start: int | None,
+        limit: int,
+        stop: int | None = None,
+        topics: Sequence[str] = (),
+        *,
+        inclusive_of_start: bool = True,
+    ) -> Sequence[Notification]:
+        """Return up to `limit` events with ids from `start` to `stop`; with `topics`, only those of these types."""
+        first, end = max(0, (start or 0) - inclusive_of_start), self.topic.end_offsets()[0]
+        end = end if stop is None else min(end, stop)
+        ranges = pairwise((first, min(end, first + limit), end))  # the second makes up for other types, and for gaps
+        runs = (self.topic.read(0, start=low, until=high) for low, high in ranges if low < high)
+        found = (_notification(record, self._id_type) for record in chain.from_iterable(runs))
+        return list(islice((one for one in found if not topics or one.topic in topics), limit))
+
+    @_translated_errors()
+    def max_notification_id(self) -> int | None:
+        """Return the id of the last event that was not erased, or `None` if there is none."""
+        return max((record.offset + 1 for record in self.topic.tail(1)), default=None)
+
+    @_translated_errors()
+    def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> persistence.Subscription[Any]:
+        """Return an iterator of the events with ids above `gt`, which waits for new ones until it is stopped."""
+        start = max(0, min(gt or 0, self.topic.end_offsets()[0]))
+        records = self.topic.read(0, start=start, until=None, timeout=STOP_CHECK_SECONDS)
+        return _Subscription(self, gt, topics, records, self._id_type)
+
+
+def _notification(record: Record[Any, bytes], id_type: type[UUID | str]) -> Notification:
+    headers: dict[str, Any] = dict(record.headers)
+    version, topic = int(headers["version"]), headers["type"].decode()
+    return Notification(id_type(record.key), version, topic, record.value, record.offset + 1)
+
+
+class _Subscription(persistence.Subscription[ApplicationRecorder]):
+    def __init__(
+        self,
+        recorder: ApplicationRecorder,
+        gt: int | None,
+        topics: Sequence[str],
+        records: Iterator[Record[str, bytes]],
+        id_type: type[UUID | str],
+    ) -> None:
+        super().__init__(recorder, gt, topics)
+        self._records = records
+        self._id_type = id_type
+
+    def __next__(self) -> Notification:
+        while not self._has_been_stopped:
+            try:
+                with _translated_errors():
+                    record = next(self._records, None)
+            except persistence.PersistenceError:
+                if self._has_been_stopped:  # by another thread, which then closed the store
+                    break  # type: ignore[unreachable]
+                raise
+            if record is not None and record.offset >= (self._last_notification_id or 0):
+                notification = _notification(record, self._id_type)
+                if not self._topics or notification.topic in self._topics:
+                    return notification
+        raise StopIteration
+
+
+class TrackingRecorder(_Recorder, persistence.TrackingRecorder):
+    """Records how far the events of other applications were processed. Subclass it for a view that is kept in topics.
+
+    Attributes:
+        store: The open store.
+    """
+
+    def __init__(self, store: Store, name: str, **options: Any) -> None:
+        super().__init__(store, name, **options)
+        self._tracking = self._topic("tracking", int, cleanup_policy="compact")
+
+    def track(self, transaction: Transaction, tracking: Tracking) -> None:
+        """Add a position to a transaction, so that it is committed together with the results of its event.
+
+        Args:
+            transaction: An open transaction of `store`. Its commit raises `OffsetConflictError` if another writer
+                records a position for the same application first.
+            tracking: The application's name and the event's notification id.
+
+        Raises:
+            IntegrityError: This position or a later one is already recorded.
+        """
+        name, position = tracking.application_name, tracking.notification_id
+        last = transaction.get(self._tracking, name)
+        if last is not None and last.value >= position:
+            raise IntegrityError(f"notification {position} of {name} was already processed: resume after {last.value}")
+        transaction.send(self._tracking, position, key=name)
+
+    @_translated_errors()
+    def insert_tracking(self, tracking: Tracking) -> None:
+        """Record a position. Raises `IntegrityError` if this position or a later one is already recorded."""
+        while True:
+            with suppress(OffsetConflictError):
+                with self.store.transaction() as transaction:
+                    self.track(transaction, tracking)
+                return
+
+    @_translated_errors()
+    def max_tracking_id(self, application_name: str) -> int | None:
+        """Return the last recorded position in an application's events, or `None` if there is none."""
+        last = self._tracking.get(application_name)
+        return None if last is None else last.value
+
+
+class ProcessRecorder(ApplicationRecorder, TrackingRecorder, persistence.ProcessRecorder):
+    """Records events atomically with the position of the event that caused them."""
+
+
+class Factory(persistence.InfrastructureFactory[TrackingRecorder]):
+    """Opens the store of an application, and creates its recorders.
+
+    It reads these variables, in addition to those of every factory. Each may have the application's name as a prefix.
+
+    - `KAFKALITE_STORE`: a path, ":memory:" or a `kafka://` URL. Required.
+    - `KAFKALITE_SETTINGS`: a JSON object, which is passed to `kafkalite.connect` as `config`.
+    - `ORIGINATOR_ID_TYPE`: "uuid", the default, or "text".
+    - `CREATE_TABLE`: whether to create the store and its topics if they do not exist. The default is "yes".
+
+    Attributes:
+        store: The open store.
+
+    Raises:
+        OSError: A variable is missing or invalid.
+        PersistenceError: The store cannot be opened.
+    """
+
+    def __init__(self, env: Environment | EnvType | None) -> None:
+        super().__init__(env)
+        target, id_type = self.env.get("KAFKALITE_STORE"), self.env.get("ORIGINATOR_ID_TYPE", "uuid").lower()
+        if not target:
+            names = " or ".join(self.env.create_keys("KAFKALITE_STORE"))
+            raise OSError(f"no store is configured: set {names} to a path or a kafka:// URL")
+        if id_type not in ("uuid", "text"):
+            raise OSError(f"ORIGINATOR_ID_TYPE={id_type!r} is not valid: set it to 'uuid' or 'text'")
+        try:
+            config = json.loads(self.env.get("KAFKALITE_SETTINGS") or "{}")
+        except ValueError as error:
+            raise OSError(f"KAFKALITE_SETTINGS is not valid ({error}): set it to a JSON object") from None
+        self._id_type = UUID if id_type == "uuid" else str
+        with _translated_errors():
+            self.store = kafkalite.connect(target, create=self._may_create(), config=config)
+
+    def _may_create(self) -> bool:
+        return strtobool(self.env.get("CREATE_TABLE") or "yes")
+
+    def _recorder(self, default: type[R], variable: str | None = None, **options: Any) -> R:
+        """Create a recorder of the class `default`, or of the subclass that the variable names."""
+        topic = variable and self.env.get(variable)
+        kind: type[R] = resolve_topic(topic) if topic else default
+        if not issubclass(kind, default):
+            raise OSError(f"{variable}={topic!r} is not valid: name a subclass of {__name__}.{default.__name__}")
+        name = self.env.name.lower() or "stored"
+        return kind(self.store, name, create=self._may_create(), id_type=self._id_type, **options)
+
+    def aggregate_recorder(self, purpose: str = "events") -> AggregateRecorder:
+        """Create a recorder for "events" or for "snapshots"."""
+        return self._recorder(AggregateRecorder, purpose=purpose)
+
+    def application_recorder(self) -> ApplicationRecorder:
+        """Create a recorder for an application."""
+        return self._recorder(ApplicationRecorder, self.APPLICATION_RECORDER_TOPIC)
+
+    def tracking_recorder(self, tracking_recorder_class: type[TrackingRecorder] | None = None) -> TrackingRecorder:
+        """Create a recorder for a view, of the given subclass of `TrackingRecorder`."""
+        if tracking_recorder_class is None:
+            return self._recorder(TrackingRecorder, self.TRACKING_RECORDER_TOPIC)
+        return self._recorder(tracking_recorder_class)
+
+    def process_recorder(self) -> ProcessRecorder:
+        """Create a recorder for an application that processes the events of others."""
+        return self._recorder(ProcessRecorder, self.PROCESS_RECORDER_TOPIC)
+
+    def close(self) -> None:
+        """Close the store."""
+        # `Application.__del__` calls this too, and the garbage collector may run it inside a commit that holds the
+        # store's locks. The store's own finalizer leaves the work to a background thread.
+        if all(frame.f_code.co_name != "__del__" for frame, _ in traceback.walk_stack(None)):
+            with _translated_errors():
+                self.store.close()
