@@ -1,15 +1,19 @@
-"""Event store: a balance is derived from events, and concurrent writers cannot overdraw it.
+"""Event store: balances are derived from events, and concurrent writers cannot overdraw them.
 
     python examples/event_store.py
 
-Each account is a topic. To change it, read its records, make a decision, and append with `expected_end_offset=` set to
-the offset where you stopped reading. If another writer has appended in the meantime, `append` raises
-`OffsetConflictError` and writes nothing. In that case, read again and retry.
+All events are in one topic: the key is the account, and the offset is the global order. To change an account, read its
+records, make a decision, and append with `expected_key_offset=` set to the offset of its last record. If another writer
+has appended to that account in the meantime, `append` raises `OffsetConflictError` and writes nothing. In that case,
+read again and retry.
+
+`docs/how-to/event-store.md` also has snapshots and upcasting.
 """
 
+import sqlite3
 import sys
 import tempfile
-from collections.abc import Iterable
+from contextlib import closing
 from pathlib import Path
 from threading import Barrier, Thread
 
@@ -31,13 +35,19 @@ class Withdrawn(msgspec.Struct, tag=True):
     amount: int
 
 
-Change = Deposited | Withdrawn
-Account = Topic[bytes, Change]
+Event = Deposited | Withdrawn
+Events = Topic[str, Event]
+
+SCHEMA = """
+    CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, balance INTEGER);
+    CREATE TABLE IF NOT EXISTS position AS SELECT 0 AS next;
+"""
+ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance"
 
 
-def balance(changes: Iterable[Change]) -> int:
-    """Compute the balance from an account's events."""
-    return sum(change.amount if isinstance(change, Deposited) else -change.amount for change in changes)
+def change(event: Event) -> int:
+    """Return the amount that an event adds to the balance."""
+    return event.amount if isinstance(event, Deposited) else -event.amount
 
 
 def say(line: str) -> None:
@@ -45,46 +55,66 @@ def say(line: str) -> None:
     sys.stdout.write(f"{line}\n")
 
 
-def withdraw(account: Account, amount: int, ready: Barrier) -> None:
+def withdraw(events: Events, account: str, amount: int, ready: Barrier) -> None:
     """Withdraw the amount if the balance covers it, even with concurrent writers."""
-    is_first_look = True
+    is_first_attempt = True
     while True:
-        records = list(account.read())
-        held = balance(record.value for record in records)
-        if is_first_look:
+        records = list(events.read(key=account))
+        balance = sum(change(record.value) for record in records)
+        if is_first_attempt:
             ready.wait()  # force a conflict: both threads read the same balance
-            is_first_look = False
-        if held < amount:
-            say(f"withdrawing {amount}: refused, the balance is {held}")
+            is_first_attempt = False
+        if balance < amount:
+            say(f"withdrawing {amount}: refused, the balance is {balance}")
             return
         try:
-            account.append(Withdrawn(amount), expected_end_offset=records[-1].offset + 1)
+            events.append(Withdrawn(amount), key=account, expected_key_offset=records[-1].offset)
         except kafkalite.OffsetConflictError as conflict:
-            say(f"withdrawing {amount}: the end is {conflict.actual}, not {conflict.expected}; retrying")
+            say(f"withdrawing {amount}: the last event is {conflict.actual}, not {conflict.expected}; retrying")
         else:
             say(f"withdrawing {amount}: done")
             return
 
 
+def project(events: Events, database: sqlite3.Connection) -> None:
+    """Apply new events to a table. The position is saved in the same transaction, so each one is applied once."""
+    (start,) = database.execute("SELECT next FROM position").fetchone()
+    for batch in events.batches(start=start):
+        with database:
+            database.executemany(ADD, [(record.key, change(record.value)) for record in batch])
+            database.execute("UPDATE position SET next = ?", (batch.offsets[-1] + 1,))
+
+
 def main() -> None:
-    """Attempt two concurrent withdrawals of 80 from a balance of 100."""
+    """Attempt two concurrent withdrawals of 80 from a balance of 100, project the balances, and erase an account."""
     with (
         tempfile.TemporaryDirectory() as directory,
         kafkalite.connect(Path(directory) / "bank.klite") as store,
+        closing(sqlite3.connect(Path(directory) / "balances.db")) as database,
     ):
-        account: Account = store.topic("account-1", value=kafkalite.json(Change))
-        account.append_many([Deposited(60), Deposited(40)], expected_end_offset=0)  # atomic; the topic must be empty
+        database.executescript(SCHEMA)
+        events: Events = store.topic("events", key=str, value=kafkalite.json(Event), key_index=True)
+        events.append_many([Deposited(60), Deposited(40)], keys=["a1"] * 2, expected_key_offset=-1)  # a new key
+        events.append(Deposited(7), key="b2", expected_key_offset=-1)
+        project(events, database)
 
         ready = Barrier(2, timeout=30)
-        threads = [Thread(target=withdraw, args=(account, 80, ready)) for _ in range(2)]
+        threads = [Thread(target=withdraw, args=(events, "a1", 80, ready)) for _ in range(2)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
 
-        for record in account.read():
-            print(f"{record.offset}: {record.value}")
-        print("balance:", balance(record.value for record in account.read()))
+        for record in events.read():
+            print(f"{record.offset}: {record.key} {record.value}")
+        project(events, database)
+        print("balances:", database.execute("SELECT * FROM balances ORDER BY account").fetchall())
+
+        events.delete_key("b2")
+        store.compact(purge=True)
+        with database:  # a projection has its own copy
+            database.execute("DELETE FROM balances WHERE account = 'b2'")
+        print("offsets after erasing b2:", [record.offset for record in events.read()])
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 - `peers`: SQLite, LMDB, persist-queue, Redis Streams and the bare machine, each as its documentation would have it used
 - `experiments`: what is measured, and how
 - `appends`: the single append beside SQLite, from 1 and from 16 processes, and the time until the first one
+- `events`: an event store of a million events beside SQLite
 - `jobs`: worker pools, compared with huey and Celery, which `queues` sets up
 - `report`: the table, as text, as Markdown and as JSON
 """

@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 import kafkalite
-from tests.benchmarks import appends, growth, replicas, report
+from tests.benchmarks import appends, events, growth, replicas, report
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -68,6 +68,24 @@ def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
     title = f"1 to 100 {section}"
     assert f"| {title} " in page.read_text("utf-8")
     assert title in ET.parse(tmp_path / growth.IMAGE).getroot().itertext()
+
+
+def test_the_event_store_is_compared_with_sqlite(tmp_path: Path) -> None:
+    page, stores = tmp_path / PAGE.name, tmp_path / "stores"
+    page.write_bytes(PAGE.read_bytes())
+    stores.mkdir()
+    assert events.main(["--events", "1000", "--markdown", str(page), "--directory", str(stores)]) == 0
+    section = page.read_text("utf-8").partition(events.MARK)[2].partition(report.END)[0]
+    assert "| replay, after merging " in section
+    assert "1,000 events from 1,000 flights" in section
+    assert not list(stores.iterdir())
+
+
+def test_the_ratio_of_the_event_store_is_kafkalites_cost_over_sqlites() -> None:
+    outcome = events.Outcome("")
+    outcome.add("both", "µs", 2, 4)
+    outcome.add("one", "s", 2)
+    assert outcome.table()[1:] == [["both", "2.00 µs", "4.00 µs", "0.50"], ["one", "2.00 s", "-", "-"]]
 
 
 def test_a_ratio_above_one_is_in_favour_of_kafkalite_for_rates_and_for_costs(outcome: report.Outcome) -> None:

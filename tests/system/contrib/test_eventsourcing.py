@@ -130,6 +130,7 @@ def package_cases() -> Iterator[Any]:
 
     class Caches(application_cases.ApplicationTestCase):
         test_resolve_persistence_topics = None  # it needs an environment without PERSISTENCE_MODULE
+        test_application_log = None  # it needs the default filter of warnings
 
     sample = (Aggregates, Applications, Order, Positions, Processes, Factories, Example, Views)
     for case in (*sample, TextIds, Projections, Followers, Caches):

@@ -32,8 +32,9 @@ EXPECTED = {
     ],
     "event_store": [
         r"withdrawing 80: done",
-        r"withdrawing 80: the end is 3, not 2; retrying\n(.*\n)*?withdrawing 80: refused, the balance is 20",
-        r"0: Deposited\(amount=60\)\n1: Deposited\(amount=40\)\n2: Withdrawn\(amount=80\)\nbalance: 20\n$",
+        r"withdrawing 80: the last event is 3, not 1; retrying\n(.*\n)*?withdrawing 80: refused, the balance is 20",
+        r"0: a1 Deposited\(amount=60\)\n1: a1 Deposited\(amount=40\)\n2: b2 Deposited\(amount=7\)\n3: a1 Withdrawn",
+        r"\(amount=80\)\nbalances: \[\('a1', 20\), \('b2', 7\)\]\noffsets after erasing b2: \[0, 1, 3\]\n$",
     ],
     "replay": [
         r"everything: 48",
