@@ -1,8 +1,8 @@
 """`python -m tests.benchmarks.events flights.csv.zip`: an event store beside a SQLite table with an index on the key.
 
-The flights are appended one by one, keyed by aircraft, and repeated until there are enough events. One store is measured
-as it was written, after merging, and after `vacuum`. A copy of its first tenth shows how costs grow, and how merging
-affects durable appends. What kafkalite reads is compared with what SQLite reads.
+The flights are appended one by one, keyed by aircraft, and repeated until there are enough events. One store is
+measured as it was written, after merging, and after `vacuum`. A copy of its first tenth shows how costs grow, and how
+merging affects durable appends. What kafkalite reads is compared with what SQLite reads.
 """
 
 import argparse
@@ -202,23 +202,26 @@ def merge(store: kafkalite.Store) -> None:
 def measure_latency(outcome: Outcome, store: kafkalite.Store, flights: Sequence[Flight]) -> None:
     """Append durably to the topic, before the cleaner merges it and while it does, in a thread of this process."""
     store.alter(durability="commit")
-    append, lines = store.topic("events").append, (flight.line for flight in cycle(flights))
+    topic, lines = store.topic("events"), (flight.line for flight in cycle(flights))
 
-    def latency() -> float:
+    def latency(append: Callable[[bytes], object] = partial(topic.append, key=b"latency")) -> float:
         began = time.perf_counter()
-        append(next(lines), key=b"latency")
+        append(next(lines))
         return (time.perf_counter() - began) * 1e6
 
-    idle = [latency() for _ in range(len(flights) // 20)]
+    with closing(sqlite3.connect(store.path.with_name("durable.db"), isolation_level=None)) as table:
+        table.executescript(f"{SCHEMA} PRAGMA synchronous=FULL;")
+        theirs = [latency(lambda line: table.execute(INSERT, (0, b"latency", line))) for _ in flights[::20]]
+    idle = [latency() for _ in flights[::20]]
     with ThreadPoolExecutor(1) as thread:
         merging, busy = thread.submit(merge, store), [latency(), latency()]
         while not merging.done():
             busy.append(latency())
         merging.result()
-    for name, taken in ("a durable append", idle), ("… while the cleaner merges", busy):
-        cuts = statistics.quantiles(taken, n=100, method="inclusive")
-        outcome.add(f"{name}: median elapsed time", "µs", cuts[49])
-        outcome.add(f"{name}: p99", "µs", cuts[98])
+    for name, samples in ("a durable append", (idle, theirs)), ("a durable append during merging", (busy,)):
+        cuts = [statistics.quantiles(taken, n=100, method="inclusive") for taken in samples]
+        outcome.add(f"{name}: median elapsed time", "µs", *(one[49] for one in cuts))
+        outcome.add("… p99", "µs", *(one[98] for one in cuts))
 
 
 def disk_bytes(directory: Path) -> int:
