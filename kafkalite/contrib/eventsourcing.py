@@ -94,25 +94,40 @@ class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
 
     @_translated_errors()
     def _insert(self, events: Sequence[StoredEvent], tracking: Tracking | None) -> list[int]:
-        if len({(str(event.originator_id), event.originator_version) for event in events}) < len(events):
+        keys, states = [str(event.originator_id) for event in events], [event.state for event in events]
+        if len({(key, event.originator_version) for key, event in zip(keys, events, strict=True)}) < len(events):
             raise IntegrityError("two of the events have the same aggregate and version: nothing was stored")
         while True:
             with suppress(OffsetConflictError):  # another writer was first: the next attempt checks its records too
-                with self.store.transaction() as transaction:
-                    if tracking is not None and isinstance(self, TrackingRecorder):
-                        self.track(transaction, tracking)
-                    sent = [self._send(transaction, event) for event in events]
-                return [delivery.result().offset + 1 for delivery in sent]
+                if tracking is None and len(set(keys)) == 1:  # the usual save: a third cheaper without a transaction
+                    last = self.topic.get(keys[0])
+                    headers, expected = self._headers(events, {keys[0]: last}), -1 if last is None else last.offset
+                    offsets = self.topic.append_many(states, keys=keys, headers=headers, expected_key_offset=expected)
+                else:
+                    with self.store.transaction() as transaction:
+                        if tracking is not None and isinstance(self, TrackingRecorder):
+                            self.track(transaction, tracking)
+                        headers = self._headers(events, {key: transaction.get(self.topic, key) for key in set(keys)})
+                        sent = transaction.send_many(self.topic, states, keys=keys, headers=headers)
+                    offsets = sent.result()
+                return [offset + 1 for offset in offsets.get(0, ())]
 
-    def _send(self, transaction: Transaction, event: StoredEvent) -> kafkalite.Delivery[kafkalite.RecordMetadata]:
-        key, version = str(event.originator_id), event.originator_version
-        headers = {"version": b"%d" % version, "type": event.topic.encode()}
-        last = transaction.get(self.topic, key)
-        if last is not None and (highest := _versions(last)[1]) >= version:
-            if highest == version or self.select_events(key, gt=version - 1, lte=version):
+    def _headers(
+        self, events: Sequence[StoredEvent], last_records: dict[str, Record[str, bytes] | None]
+    ) -> list[dict[str, bytes]]:
+        """Return the headers of events that follow these records. Raises `IntegrityError` for a known version."""
+        highest = {key: _versions(last)[1] for key, last in last_records.items() if last is not None}
+        found = []
+        for event in events:
+            key, version = str(event.originator_id), event.originator_version
+            found.append({"version": b"%d" % version, "type": event.topic.encode()})
+            if key not in highest or version > highest[key]:
+                highest[key] = version
+            elif version == highest[key] or self.select_events(key, gt=version - 1, lte=version):
                 raise IntegrityError(f"aggregate {key} already has version {version}: load it again, and retry")
-            headers["highest"] = b"%d" % highest
-        return transaction.send(self.topic, event.state, key=key, headers=headers)
+            else:
+                found[-1]["highest"] = b"%d" % highest[key]
+        return found
 
     @_translated_errors()
     def select_events(

@@ -204,7 +204,7 @@ def measure_latency(outcome: Outcome, store: kafkalite.Store, flights: Sequence[
     store.alter(durability="commit")
     topic, lines = store.topic("events"), (flight.line for flight in cycle(flights))
 
-    def latency(append: Callable[[bytes], object] = partial(topic.append, key=b"latency")) -> float:
+    def latency(append: Callable[[bytes], object] = lambda line: topic.append(line, key=b"latency")) -> float:
         began = time.perf_counter()
         append(next(lines))
         return (time.perf_counter() - began) * 1e6
