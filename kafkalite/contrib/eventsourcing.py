@@ -99,7 +99,7 @@ class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
             raise IntegrityError("two of the events have the same aggregate and version: nothing was stored")
         while True:
             with suppress(OffsetConflictError):  # another writer was first: the next attempt checks its records too
-                if tracking is None and len(set(keys)) == 1:  # the usual save: a third cheaper without a transaction
+                if tracking is None and len(set(keys)) == 1:  # the usual save: cheaper without a transaction
                     last = self.topic.get(keys[0])
                     headers, expected = self._headers(events, {keys[0]: last}), -1 if last is None else last.offset
                     offsets = self.topic.append_many(states, keys=keys, headers=headers, expected_key_offset=expected)
