@@ -180,6 +180,7 @@ def test_versions_in_any_order_give_the_results_of_the_sqlite_module(seed: int, 
         for key, top in highest.items():
             bounds = {"gt": maybe(top - 12, top + 1), "lte": maybe(top - 12, top + 1)}
             compare("select_events", key, **bounds, desc=choose.random() < 0.6, limit=maybe(0, 3))
+        compare("select_events", choose.choice(list(highest)), desc=True, limit=1)  # as for the latest snapshot
         if step % 3 == 0:
             compare("max_notification_id")
             query = (maybe(0, step + 2), choose.randrange(6), maybe(0, step + 2), choose.choice([(), ("A",)]))
