@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite.common.operation import Expectation, Operation
 from kafkalite.common.topic_state import TopicState, matching
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
@@ -66,6 +67,36 @@ class Fetched(NamedTuple):
         """Return the records between two indexes, as a slice does."""
         columns: Any = [column[start:end] for column in self.columns]
         return self._replace(columns=Columns(*columns))
+
+
+class KeyRange(NamedTuple):
+    """The records of a key with start <= offset < end, or only the `last` ones of them."""
+
+    key: bytes
+    partition_of: Callable[[bytes], int]
+    """Called with a current topic."""
+    start: int | None = None
+    """None for the log start offset."""
+    end: int | None = None
+    """None for the high watermark."""
+    last: int | None = None
+
+
+class KeyPage(NamedTuple):
+    """The first records of a `KeyRange`. The others have start <= offset < end."""
+
+    partition: int
+    records: Sequence[Fetched]
+    start: int
+    end: int
+    damage: str | None = None
+    """Why the records between these and `start` cannot be read."""
+
+    def latest(self) -> Fetched | None:
+        """Return the only record, unless it is a tombstone."""
+        if self.damage:
+            raise CorruptRecordError(self.damage)
+        return self.records[0] if self.records and self.records[0].columns.values[0] is not None else None
 
 
 class Reader(Protocol):
@@ -532,6 +563,9 @@ class Topics(Protocol):
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         """Advance the log start offset of partitions."""
 
+    def delete_key(self, topic: TopicState, key: bytes) -> int:
+        """Delete all records of a key, and return their number."""
+
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         """Return the log start offset and the high watermark of partitions."""
 
@@ -665,6 +699,9 @@ class Backend(Protocol):
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
         """Return the latest record of a key, unless it is a tombstone. Call `partition_of` with a current topic."""
+
+    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
+        """Return the first records of a key, from the key index. Raises `OffsetOutOfRangeError` for a removed start."""
 
     def member(self, config: MemberConfig) -> Member[Any]:
         """Join a consumer group. The member gets its partitions in `sync`."""

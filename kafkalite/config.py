@@ -217,8 +217,11 @@ _ROWS: Final = (
     Setting("topic", "remote_storage_enable", bool, False, (False,),
             "Whether old records move to remote storage (KIP-405), which kafkalite does not have."),
     Setting("topic", "key_index", bool, False, (),
-            "Whether to index the latest record of each key, for get(key) and expected_key_offset=.",
+            "Whether to index the records of each key, for get(), read(key=), delete_key() and expected_key_offset=.",
             is_public=True, is_mirrored=True, is_extension=True),
+    Setting("topic", "merge_batches", bool, True, (),
+            "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd.",
+            is_extension=True),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
@@ -425,6 +428,7 @@ class TopicSettings(TypedDict, total=False):
     message_timestamp_type: Literal["CreateTime", "LogAppendTime"]
     compression_type: Literal["producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"]
     key_index: bool
+    merge_batches: bool
     max_decompressed_message_bytes: int
     message_timestamp_after_max_ms: int
     message_timestamp_before_max_ms: int

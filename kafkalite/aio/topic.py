@@ -279,8 +279,8 @@ class Topic(Generic[K, V]):
 
         Args:
             partition: The partition to read. `None` reads all of them.
-            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
-                partition, up to its latest record.
+            key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
+                only in the key's partition. Otherwise it scans the topic.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -321,8 +321,8 @@ class Topic(Generic[K, V]):
 
         Args:
             partition: The partition to read. `None` reads all of them.
-            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
-                partition, up to its latest record.
+            key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
+                only in the key's partition. Otherwise it scans the topic.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -347,13 +347,15 @@ class Topic(Generic[K, V]):
             self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
         )
 
-    def tail(self, n: int = 10) -> AsyncIterator[Record[K, V]]:
-        """Read the last records of each partition.
+    def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:
+        """Read the last records of each partition, or of one key.
 
         Canceling a task that is waiting on the iterator does not skip any record.
 
         Args:
             n: The maximum number of records per partition.
+            key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
+                partitions backward until it has found them.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
@@ -363,9 +365,10 @@ class Topic(Generic[K, V]):
         """
         self._context.check_open()
         sync._check_tail(n)
-        return RecordIterator(self._context, partial(self._sync._tail_reader, n), in_thread=True)
+        return RecordIterator(self._context, partial(self._sync._tail_reader, n, key), in_thread=True)
 
     delete_records = in_thread(sync.Topic.delete_records)
+    delete_key = in_thread(sync.Topic.delete_key, MAINTENANCE)
     beginning_offsets = as_lookup(sync.Topic.beginning_offsets)
     end_offsets = as_lookup(sync.Topic.end_offsets)
     offsets_for_time = in_thread(sync.Topic.offsets_for_time, MAINTENANCE)

@@ -697,7 +697,7 @@ class Store:
         return backup(local_engine(self._backend, "backup()"), path, progress)
 
     def compact(self, *, progress: "Progress | None" = None) -> "CompactReport":
-        """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
+        """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
 
         Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
 

@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
+from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
 from kafkalite.api.writing.delays import due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET
-from kafkalite.backend import Backend, Commit, Reader, Source
+from kafkalite.backend import Backend, Commit, KeyRange, Reader, Source
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.config import ConfigMapping, TopicSettings
-from kafkalite.errors import ConfigError, OffsetOutOfRangeError, UnsupportedError, missing_extra
+from kafkalite.errors import ConfigError, OffsetOutOfRangeError, TopicSettingsError, UnsupportedError, missing_extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
 from kafkalite.system import lifecycle
@@ -412,8 +413,8 @@ class Topic(Generic[K, V]):
 
         Args:
             partition: The partition to read. `None` reads all of them.
-            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
-                partition, up to its latest record.
+            key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
+                only in the key's partition. Otherwise it scans the topic.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -447,8 +448,8 @@ class Topic(Generic[K, V]):
 
         Args:
             partition: The partition to read. `None` reads all of them.
-            key: Read only the records with this key. This scans all partitions, or with `key_index=True` only the key's
-                partition, up to its latest record.
+            key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
+                only in the key's partition. Otherwise it scans the topic.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -472,7 +473,31 @@ class Topic(Generic[K, V]):
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, wait: Wait | None = None
     ) -> Reader:
-        return self._backend.reader([self._source(partition, key, start, until)], follow=until is None, wait=wait)
+        if (
+            key is not None
+            and partition is None
+            and start == "earliest"
+            and until == "end"
+            and (found := self._history(key))
+        ):
+            return found
+        source = self._source(partition, key, start, until)
+        if source.only_key is None or not source.topic.settings["key_index"] or not source.ranges:
+            return self._backend.reader([source], follow=until is None, wait=wait)
+        ((number, first, end),) = source.ranges
+        wanted = KeyRange(source.only_key, lambda _: number, None if start == "earliest" else first, end)
+        return KeyReader(self._backend, source, wanted, follow=until is None, wait=wait)
+
+    def _history(self, key: K, last: int | None = None) -> Reader | None:
+        """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""
+        self._handle.check_open()
+        if self._state.settings["key_index"]:
+            wanted = KeyRange(self._encoder.raw_key(key), self._encoder.partition_of, last=last)
+            try:
+                return KeyReader(self._backend, self._topic_source(), wanted)
+            except TopicSettingsError:  # the index was turned off
+                return None
+        return None
 
     def _source(self, partition: int | None, key: K | None, start: Position, until: Until) -> Source:
         """Validate the arguments of `read`, and resolve them to offsets."""
@@ -510,11 +535,13 @@ class Topic(Generic[K, V]):
             raise UnsupportedError(missing_extra("to_arrow()", "sql", error)) from error
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
-    def tail(self, n: int = 10) -> Iterator[Record[K, V]]:
-        """Read the last records of each partition.
+    def tail(self, n: int = 10, *, key: K | None = None) -> Iterator[Record[K, V]]:
+        """Read the last records of each partition, or of one key.
 
         Args:
             n: The maximum number of records per partition.
+            key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
+                partitions backward until it has found them.
 
         Returns:
             An iterator of records, oldest first within each partition.
@@ -523,13 +550,16 @@ class Topic(Generic[K, V]):
             ConfigError: `n` is negative or not an integer.
         """
         _check_tail(n)
-        return Batches[K, V](self._tail_reader(n), self._store).records()
+        return Batches[K, V](self._tail_reader(n, key), self._store).records()
 
-    def _tail_reader(self, n: int) -> Reader:
-        ranges = tail_offsets(self._backend, self._topic_source(), dict.fromkeys(range(self.partition_count), n))
-        return self._backend.reader(
-            [self._topic_source()._replace(ranges=list(ranges.values()))], follow=False, wait=None
-        )
+    def _tail_reader(self, n: int, key: K | None) -> Reader:
+        if key is not None and not self._state.settings["key_index"]:
+            self._current_state()
+        if key is not None and (found := self._history(key, n)):
+            return found
+        source = self._topic_source()._replace(only_key=None if key is None else self._encoder.raw_key(key))
+        ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))
+        return self._backend.reader([source._replace(ranges=list(ranges.values()))], follow=False, wait=None)
 
     def beginning_offsets(self) -> dict[int, int]:
         """Look up where each partition starts.
@@ -601,6 +631,30 @@ class Topic(Generic[K, V]):
         _check_deletion(self.name, before, self._backend.topics.bounds(state, list(before)))
         if before:
             self._backend.topics.delete_records(state, before)
+
+    def delete_key(self, key: K) -> int:
+        """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.
+
+        The topic must have `key_index=True`. Afterward no read returns the records, and the key is new for `get` and
+        `expected_key_offset`. Other records keep their offsets. A compacted topic also gets a tombstone for the key.
+        The bytes stay in the store's files until `Store.compact(purge=True)`.
+
+        Args:
+            key: The key to delete.
+
+        Returns:
+            The number of deleted records.
+
+        Raises:
+            TopicSettingsError: The topic has no key index.
+            RecordTooLargeError: The batches that contain the key exceed `max_commit_bytes`. Nothing was deleted.
+            CorruptRecordError: A batch that contains the key is damaged. Nothing was deleted.
+            StoreBusyError: The store was being cleaned, checked or backed up for 60 seconds. Nothing was deleted.
+            OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._handle.check_writable()
+        return self._backend.topics.delete_key(self._state, self._encoder.raw_key(key))
 
 
 @lifecycle.call

@@ -16,6 +16,8 @@ from kafkalite.backend import (
     MAX_UNUSED_CLAIMS,
     Backend,
     Fetched,
+    KeyPage,
+    KeyRange,
     Member,
     MemberConfig,
     Reader,
@@ -127,14 +129,16 @@ class LocalBackend:
         return LocalWriter(self._engine, settings, identity)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
-        bounded = [table.bounded(self._engine, source) for source in sources]
-        return LocalReader(self._engine, bounded, follow=follow, wait=wait)
+        return LocalReader(self._engine, sources, follow=follow, wait=wait)
 
     def table_reader(self, source: Source) -> Reader:
         return table.latest_of_all(self._engine, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-        return table.get(self._engine, source, key, partition_of)
+        return table.history(self._engine, source, KeyRange(key, partition_of, last=1), flushes=True).latest()
+
+    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
+        return table.history(self._engine, source, wanted)
 
     def member(self, config: MemberConfig) -> Member[Any]:
         from kafkalite.local.groups.consumer import LocalMember
@@ -205,6 +209,11 @@ class LocalTopics:
 
         remove_before(self._engine, {topic.log_id(partition): offset for partition, offset in before.items()}, topic)
         cleaner_of(self._engine).free_space()
+
+    def delete_key(self, topic: TopicState, key: bytes) -> int:
+        from kafkalite.storage.cleaner.key_deletion import delete_key
+
+        return delete_key(self._engine, topic, key)
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
         return log_reader.bounds(self._engine, topic, partitions)

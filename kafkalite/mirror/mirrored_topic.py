@@ -138,8 +138,9 @@ class MirroredTopic:
         assert last is not None
         if batch is not None and batch.offsets[0] == last[0]:
             is_same = checksum(batch.timestamps_ms[0], batch.keys[0], batch.values[0]) == last[1]
-        else:
-            is_same = "compact" in self.source.settings["cleanup_policy"]
+        else:  # compaction or `delete_key` may have removed it
+            settings = self.source.settings
+            is_same = "compact" in settings["cleanup_policy"] or settings["key_index"]
         if not is_same:
             raise self._conflict(partition, RESTORED)
 

@@ -14,9 +14,10 @@ from kafkalite.backend import (
     Admin,
     Backend,
     Fetched,
+    KeyPage,
+    KeyRange,
     Member,
     MemberConfig,
-    Range,
     Reader,
     ShareConfig,
     ShareMember,
@@ -133,19 +134,7 @@ class RemoteBackend:
         return KafkaWriter(self._cluster, self.topics, settings, clients)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
-        bounded = [self._bounded(source) for source in sources]
-        return KafkaReader(self._cluster, self.topics, bounded, follow=follow, wait=wait)
-
-    def _bounded(self, source: Source) -> Source:
-        """Make a read of one key end at the key's last record, if the topic has a key index and the read has an end."""
-        if self._server is None or source.only_key is None or not source.topic.settings["key_index"]:
-            return source
-        ranges = list(source.ranges)
-        for index, (partition, start, end) in enumerate(ranges):
-            if end is not None and start < end:
-                key_end = extensions.key_end_offset(self._server, source.topic, partition, source.only_key)
-                ranges[index] = Range(partition, start, end if key_end is None else min(end, key_end))
-        return source._replace(ranges=ranges)
+        return KafkaReader(self._cluster, self.topics, sources, follow=follow, wait=wait)
 
     def table_reader(self, source: Source) -> Reader:
         if self._server is not None:
@@ -154,10 +143,14 @@ class RemoteBackend:
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
         if self._server is not None:
-            return extensions.get(self._server, source, key, partition_of)
+            return self.history(source, KeyRange(key, partition_of, last=1)).latest()
         raise unsupported(
             "get()", "keep the topic in a kafkalite store or server, or outside a transaction use topic.items()"
         )
+
+    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
+        assert self._server is not None, "no topic of Apache Kafka has a key index"
+        return extensions.history(self._server, source, wanted)
 
     def member(self, config: MemberConfig) -> Member[Any]:
         writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))

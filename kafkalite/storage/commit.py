@@ -28,7 +28,6 @@ leaves the queue, so committing it again after an error appends it only once.
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import lmdb
@@ -42,7 +41,7 @@ from kafkalite.formats.records.envelope import CONTROL, SealedBatch
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
 from kafkalite.storage.journal import frame, segment
@@ -93,12 +92,14 @@ class InternalWrite(Operation):
 class Relocation(InternalWrite):
     """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
     replace. With `frees`, the cleaner knows that there is room for all batches of their segment.
+
+    `also` returns appends for the same commit, under WRITE. It may still change the list of copies.
     """
 
     __slots__ = ("copies", "frees")
 
-    def __init__(self, copies: Sequence[Copy], *, frees: bool = False) -> None:
-        super().__init__(decide=lambda _: [Append(copy.log_id, copy.batch) for copy in copies])
+    def __init__(self, copies: Sequence[Copy], *, frees: bool = False, also: Decide = lambda _: ()) -> None:
+        super().__init__(decide=lambda now: [*also(now), *[Append(copy.log_id, copy.batch) for copy in copies]])
         self.copies = copies
         self.frees = frees
 
@@ -160,7 +161,7 @@ class _Group:
 
     __slots__ = (
         "batches", "buffers", "bytes", "catalog", "chain", "changes", "commits", "durable", "era", "failed",
-        "flush_us", "flushes", "internal_rows", "position", "published", "records", "rows", "segment_size",
+        "flush_us", "flushes", "internal_rows", "keys", "position", "published", "records", "rows", "segment_size",
         "spare_size", "start", "tail",
     )  # fmt: skip
 
@@ -169,6 +170,7 @@ class _Group:
         self.rows: list[tuple[bytes, bytes | None]] = []
         self.internal_rows: list[tuple[bytes, bytes | None]] = []
         """The rows that records of the internal logs set."""
+        self.keys: list[key_index.Entries] = []
         self.changes: list[Change] = []
         """What was written into the transaction already: by `decide`, and for copies."""
         self.begin(NOWHERE)
@@ -194,6 +196,7 @@ class _Group:
         if self.rows or self.buffers:  # a roll before a duplicate batch leaves only rows; copies leave only buffers
             self.buffers.clear()
             self.internal_rows.clear()
+            self.keys.clear()
             self.rows.clear()
         if self.changes:
             self.changes.clear()
@@ -221,7 +224,8 @@ class Committer:
         self._settings_epoch = -1
         self.settings: dict[str, Any] = config.defaults("store")
         self.publishes_at_once = False
-        self.wants_segment = False
+        self.wants_segment = self.wants_checkpoint = False
+        self._checkpoint_check_at = 0
         self.flush_end = 0
         """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
         self._stopped_reader: index.ReadTransaction | None = None
@@ -353,6 +357,8 @@ class Committer:
             raise
         if not number % index.READER_CHECK_INTERVAL:
             self._stopped_reader = self._index.check_readers(number)
+        if group.batches >= self._checkpoint_check_at:
+            self.wants_checkpoint, self._checkpoint_check_at = True, checkpoint.next_check(group.batches)
         if not group.spare_size:
             self.wants_segment = (group.position & BYTE_MASK) > group.segment_size >> 1
 
@@ -401,6 +407,7 @@ class Committer:
                 self._index.bound = bound
                 raise lmdb.MapResizedError("the map may be larger than the bound allows")
         self._group.begin(positions)
+        self._checkpoint_check_at = checkpoint.next_check(positions.batches)
 
     def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
         """Put the first operations that fit together into the group; return their number.
@@ -412,7 +419,7 @@ class Committer:
                 return count
             operation.error = None
             operation.end = group.position
-            add = self._add
+            add: Callable[[lmdb.Transaction, _Group, Operation], None] = self._add
             try:
                 if operation.decide is not None:
                     snapshot = WritableSnapshot(transaction, self._index.visible_positions(transaction), group.changes)
@@ -484,12 +491,15 @@ class Committer:
         if append_rules.needs_flush(topic, offset, batch.count, self.settings):
             self.flush_end = position + 1
 
-    def _add(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:  # noqa: PLR0915  (hot)
+    def _add(  # noqa: PLR0915  (hot)
+        self, transaction: lmdb.Transaction, group: _Group, operation: Operation, end_flag: int = frame.COMMIT
+    ) -> None:
         """Check an operation, and add its frames and rows to the group; if it fails, add nothing."""
         ends, offsets = self._ends, []
         buffers: list[bytes | memoryview] = []
         rows: ledger.Rows = []
         internal_rows: ledger.Rows = []
+        keys: list[key_index.Entries] = []
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
         flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
@@ -512,7 +522,7 @@ class Committer:
             if max_timestamp > latest:  # noqa: PLR1730  (max() is a call, on the hot path)
                 latest = max_timestamp
             if not left:
-                flags = frame.COMMIT
+                flags = end_flag
             placed = batch, log_id, offset, chain, position
             head, chain = frame.encode_batch(batch, log_id, offset, era, flags, durable, chain, position)
             length = BATCH_HEADER_SIZE + len(payload)
@@ -524,7 +534,7 @@ class Committer:
                 if log_id == CATALOG_LOG and not catalog.only_trims(facts):
                     catalog_end = last_offset + 1
             elif topic is not None and topic.settings["key_index"]:
-                rows += key_index.rows(log_id, head[frame.HEADER_SIZE :] + payload).items()
+                keys.append(key_index.entries_of(log_id, batch, offset))
             offsets.append(offset)
             ends[log_id] = (last_offset + 1, latest)
             records += count
@@ -532,12 +542,15 @@ class Committer:
         operation.offsets = offsets
         if not buffers:
             return
-        if not flags and placed is not None:  # the last batch was a duplicate: the one before it ends the operation
+        if (
+            flags != end_flag and placed is not None
+        ):  # the last batch was a duplicate: the one before it ends the operation
             batch, log_id, offset, before, at = placed
             buffers[-3], chain = frame.encode_batch(batch, log_id, offset, era, frame.COMMIT, durable, before, at)
         group.buffers += buffers
         group.rows += rows
         group.internal_rows += internal_rows
+        group.keys += keys
         operation.end = group.position = position
         group.chain, group.catalog = chain, catalog_end
         group.commits += 1
@@ -547,10 +560,12 @@ class Committer:
     def _add_copies(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:
         """Add copies to the group, and replace the rows of the copied batches."""
         assert isinstance(operation, Relocation)
-        last, by_log = operation.copies[-1], dict[int, list[tuple[int, BatchRow]]]()
-        for copy in operation.copies:
+        copies, by_log = operation.copies, dict[int, list[tuple[int, BatchRow]]]()
+        others = Operation(operation.appends[: len(operation.appends) - len(copies)])
+        self._add(transaction, group, others, 0 if copies else frame.COMMIT)
+        for copy in copies:
             log_id, batch, base_offset, era, replaced = copy
-            flags = frame.RELOCATED | (frame.COMMIT if copy is last else 0)
+            flags = frame.RELOCATED | (frame.COMMIT if copy is copies[-1] else 0)
             head, group.chain = frame.encode_batch(
                 batch, log_id, base_offset, era, flags, group.durable, group.chain, group.position
             )
@@ -559,9 +574,15 @@ class Committer:
             row = replaced[-1]._replace(position=group.position, length=size, is_copy=True)
             by_log.setdefault(log_id, []).append((base_offset, row))
             group.position += frame.padded_size(size)
-        for log_id, copies in by_log.items():
-            group.changes.append(partial(ledger.replace_batches, log_id=log_id, copies=copies))
-            group.changes[-1](transaction)
+
+        def replace(transaction: lmdb.Transaction) -> None:
+            for one in copies:
+                key_index.remove_dropped(transaction, self._journal, one.log_id, one.batch, one.base_offset)
+            for log_id, rows in by_log.items():
+                ledger.replace_batches(transaction, log_id, rows)
+
+        group.changes.append(replace)
+        replace(transaction)
         operation.end = group.position
 
     def _check_sequence(
@@ -606,6 +627,8 @@ class Committer:
                 transaction.delete(key)
             else:
                 put(key, value)
+        for entries in group.keys:
+            key_index.add(transaction, entries)
         if group.internal_rows:
             ledger.mark_affected(transaction, group.internal_rows)
             secondary.write(transaction, group.internal_rows)

@@ -197,6 +197,8 @@ class Engine:
             raise
         if committer.wants_segment:
             self.prepare_later()
+        if committer.wants_checkpoint:
+            self.checkpoint_later()
         armed = self._armed
         try:
             if self._schedule_changes[0] != self._known_schedule_changes:
@@ -402,10 +404,7 @@ class Engine:
         """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
-            if self.committer.settings["durability"] != "none" and checkpoint.is_due(
-                self.index, self.current_location()
-            ):
-                self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+            self.checkpoint_later()
         except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
             if isinstance(error, StoreFullError):
@@ -418,17 +417,24 @@ class Engine:
     def _finish_prepare(self) -> None:
         self._prepare_is_due = False
 
+    def checkpoint_later(self) -> None:
+        """Have the checkpoint's thread take one, if it is due."""
+        self.committer.wants_checkpoint = False
+        if self.committer.settings["durability"] != "none":
+            self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+
     def _take_checkpoint(self) -> None:
-        """Copy the index for a later recovery; a failure is retried with the next segment."""
+        """Copy the index for a later recovery; a failure is retried at the next check."""
         try:
             with self._taking_checkpoint:
-                if self.is_open:
-                    checkpoint.take(
+                if self.is_open and checkpoint.is_due(self.index, self.current_location()):
+                    batches = checkpoint.take(
                         self.index,
                         self.current_location(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
+                    self.locks.write.holding(DEFAULT_TIMEOUT, self.index.write, checkpoint.set_covered, batches)
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))
 

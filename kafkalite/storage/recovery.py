@@ -44,7 +44,7 @@ from kafkalite.formats.records.envelope import Envelope, SealedBatch, parse
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
-from kafkalite.storage.index import index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.storage.index.producers import next_state, state_with_copy
 from kafkalite.storage.index.stale_rows import StaleRows
@@ -421,6 +421,7 @@ class Derivation:
                 delete_batches(transaction, log_id, first, last)
             if positions is not None:
                 index.write_positions(transaction, positions)
+                checkpoint.set_covered(transaction, -self.frame_count)
 
         self._target.write(write_rows)
         self._rows.clear()

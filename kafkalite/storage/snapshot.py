@@ -108,9 +108,14 @@ class Snapshot:
         return row.position < self.positions.published or row.is_copy
 
     def batch_bounds(self, log_id: int, offset: int) -> tuple[int, int]:
-        """Return the first and last offset of the batch at an offset. A gap counts as part of the next batch."""
+        """Return the first and last offset of the batch at an offset. A gap counts as part of the next batch.
+
+        Each record of a copy counts as a batch of its own, because it may have been appended as one.
+        """
         before = next(index.batches_backward(self.lmdb_transaction, log_id, offset), None)
         row = next(self.batches(log_id, offset), None)
+        if row is not None and row.is_copy:
+            return offset, offset
         first = self.log_start_offset(log_id) if before is None else before.last_offset + 1
         return min(first, offset), offset if row is None else row.last_offset
 
@@ -137,10 +142,14 @@ class Snapshot:
         """Return the offset of a key's last record; `NO_RECORD` if there is none, or it is a tombstone."""
         return key_index.latest(self.lmdb_transaction, log_id, key)
 
-    def key_end_offset(self, log_id: int, key: bytes) -> int | None:
-        """Return the offset after a key's last record, tombstone or not; None if the index does not have the key."""
-        row = index.get(self.lmdb_transaction, key_index.row_key(log_id, key))
-        return None if row is None else key_index.offset_of(row) + 1
+    def key_history(self, log_id: int, key: bytes, start: int, end: int, *, backward: bool = False) -> Iterator[int]:
+        """Yield the offsets of a key's records with start <= offset < end. `start` must not precede the log's."""
+        find = key_index.offsets_backward if backward else key_index.offsets
+        return find(self.lmdb_transaction, key_index.row_key(log_id, key), start, end)
+
+    def batches_at(self, log_id: int, offsets: Iterable[int]) -> list[tuple[BatchRow, list[int]]]:
+        """Return the batches that have these offsets, which increase, each with its own ones."""
+        return index.batches_at(self.lmdb_transaction, log_id, offsets)
 
     def key_offsets(self, log_id: int, start: bytes = b"") -> Iterator[tuple[int, bytes]]:
         """Return, for each key, the offset of its last record (negative for a tombstone) and a token that stands for
@@ -148,9 +157,8 @@ class Snapshot:
 
         They are sorted by token, and begin at the token `start`.
         """
-        unpack = key_index.ROW.unpack
         rows = index.rows(self.lmdb_transaction, key_index.row_key(log_id, b""), start)
-        return ((unpack(value)[0], token) for token, value in rows)
+        return ((key_index.last_entry(value), token) for token, value in rows)
 
     # The internal logs
 

@@ -13,7 +13,7 @@ from kafkalite.cli.progress_bar import progress_callback
 @store_argument
 @json_option
 def compact(store: str, *, as_json: bool) -> None:
-    """Clean the store now: apply retention and compaction, and free disk space.
+    """Clean the store now: apply retention and compaction, merge small batches, and free disk space.
 
     Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
     Applications that use such topics also do this periodically. Other processes may keep using the store.
@@ -24,7 +24,7 @@ def compact(store: str, *, as_json: bool) -> None:
         print_json(done._asdict())
     else:
         found = {"expired": f"{done.expired:,} records", "superseded": f"{done.superseded:,} records"}
-        print_fields(found | {"freed": size(done.freed_bytes)})
+        print_fields(found | {"merged": f"{done.merged:,} batches", "freed": size(done.freed_bytes)})
         for problem in done.problems:
             print_message(problem)
     if done.problems:

@@ -297,6 +297,29 @@ def trim(
         _each(names, one, as_json=as_json)
 
 
+@topic.command("delete-key", epilog=examples("kafkalite topic delete-key shop.klite orders --key alice"))
+@store_or_url_argument
+@topics_argument
+@click.option("-k", "--key", required=True, metavar="KEY", help="The key to delete, as text.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def delete_key(store: str, names: Sequence[str], key: str, *, yes: bool, as_json: bool) -> None:
+    """Delete all records of a key, including scheduled ones. On a terminal, this asks for confirmation.
+
+    The topics need key.index=true. The bytes stay in the store's files until `kafkalite compact --purge`.
+    """
+    with open_store(store, write=True) as opened:
+
+        def one(name: str) -> str:
+            found = get_topic(opened, name)
+            question = f"Delete all records of key {key!r} in topic {name!r}?"
+            if not yes and is_interactive() and not click.confirm(question, err=True):
+                return "kept"
+            return f"{output.plural(found.delete_key(key.encode()), 'record')} deleted"
+
+        _each(names, one, as_json=as_json)
+
+
 @topic.command(
     epilog=examples("kafkalite topic delete shop.klite refunds", "kafkalite topic delete shop.klite old-1 --yes")
 )

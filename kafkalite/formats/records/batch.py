@@ -4,6 +4,10 @@ No checksum is verified here: the frame around a batch in the journal covers eve
 Batches from elsewhere must pass `envelope.verify` first.
 """
 
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import Any
+
 from kafkalite.formats.records import kafka_v2, native
 from kafkalite.formats.records.envelope import (
     FIELDS,
@@ -28,6 +32,16 @@ def columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     if envelope.magic == MAGIC_NATIVE:
         return native.decode(envelope, payload)
     return kafka_v2.decode(envelope, payload)
+
+
+def records_at(batch: bytes | memoryview, offsets: Sequence[int]) -> tuple[Envelope, list[tuple[Any, ...]]]:
+    """Return the header of a batch, and those of its records that have these offsets, with the fields of `Columns`."""
+    envelope, (present, timestamps_ms, keys, values, headers) = decode(batch)
+    return envelope, [
+        (offset, timestamps_ms[at], keys[at], values[at], headers[at])
+        for offset in offsets
+        if (at := bisect_left(present, offset)) < len(present) and present[at] == offset
+    ]
 
 
 def opened(batch: SealedBatch, base_offset: int = 0) -> tuple[Envelope, Columns]:

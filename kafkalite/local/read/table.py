@@ -1,69 +1,122 @@
 """A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
 
-The key index (`storage.index.key_index`) locates only a key's last record. To find all
-records of a key, its partition is read up to the last one.
+The key index (`storage.index.key_index`) has the offsets. One snapshot finds the batches for a page of a key's records.
 
-The index names a record as soon as it is appended, and readers see it only when it is flushed. So a lookup that finds
-an unflushed record flushes it.
+The index names a record as soon as it is appended, and readers see it only when it is flushed. So a lookup of the last
+record flushes it if necessary.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import Fetched, Range, Source
+from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Source
 from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
-from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.formats.records import batch
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.index.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.snapshot import Snapshot
 
 ROWS_PER_SNAPSHOT: Final = 4096
+PAGE_RECORDS: Final = 512
+PAGE_BYTES: Final = 1 << 20
 
 Wanted = tuple[int, bytes]
 """The offset of a key's last record, and the key's token in the key index."""
 
 
-def get(engine: Engine, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-    """Return the last record of a key, or None if there is none or it is a tombstone."""
-    tried = NO_RECORD
-    while (found := engine.read(_latest, source.topic, key, partition_of)) is not None and found[1] != tried:
-        partition, tried, row, is_published = found
+class _Found(NamedTuple):
+    """The batches for a page, each with the offsets of the key's records in it."""
+
+    page: KeyPage
+    batches: Sequence[tuple[BatchRow, list[int]]]
+    is_published: bool
+
+
+def history(engine: Engine, source: Source, wanted: KeyRange, *, flushes: bool = False) -> KeyPage:
+    """Return the first records of a key. If it `flushes`, that includes those that were not published yet."""
+    missing = None
+    while True:
+        page, batches, is_published = engine.read(_find, source.topic, wanted, flushes)
         if not is_published:
             engine.flush()
-        if row is None:
-            break
-        # The record may be removed before it is read: then the key may have a later one.
-        reader = PartitionReader(engine, source, partition, tried, tried + 1)
-        reader.log.begin_with(row)
-        columns = _read(reader)
-        if columns is not None and columns.values:
-            return reader.wrap(columns)
-    return None
+        if not batches:
+            return page
+        records, count = _read(engine, source, page.partition, batches)
+        if count:
+            return page._replace(records=records, start=batches[count][1][0] if count < len(batches) else page.start)
+        row, offsets = batches[0]
+        if row == missing:  # otherwise the cleaner may just have moved or removed it
+            damage = (
+                f"topic {source.topic.name!r}, partition {page.partition}: the batch with offset {offsets[0]} is "
+                "damaged. `kafkalite check` locates the damage. Continue reading after it, restore a backup, or save "
+                "the undamaged records with `kafkalite repair`"
+            )
+            return page._replace(start=min(row.last_offset + 1, page.end), damage=damage)
+        missing = row
 
 
-def _latest(
-    snapshot: Snapshot, topic: TopicState, key: bytes, partition_of: Callable[[bytes], int]
-) -> tuple[int, int, BatchRow | None, bool] | None:
-    """Return the partition, offset and batch of a key's last record, and whether it is published.
-
-    A tombstone has no batch here, and counts only until it is published.
-    """
+def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool) -> _Found:
+    key, partition_of, start, end, last = wanted
     snapshot.refresh(topic)
     require_key_index(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
-    offset = snapshot.key_offset(log_id, key)
-    if offset == NO_RECORD:
-        end = snapshot.key_end_offset(log_id, key) if snapshot.positions.published < snapshot.positions.tail else None
-        return (partition, end - 1, None, False) if end and end > snapshot.high_watermark(log_id) else None
-    row = next(snapshot.batches(log_id, offset), None)
-    return None if row is None else (partition, offset, row, row.position < snapshot.positions.published)
+    first = snapshot.log_start_offset(log_id)
+    if start is not None and start < first:
+        raise OffsetOutOfRangeError(
+            f"offset {start} of topic {topic.name!r}, partition {partition} was removed: the first one left is {first}"
+        )
+    start, end = first if start is None else start, OFFSET_MAX if end is None else end
+    if not is_all:
+        end = min(end, snapshot.high_watermark(log_id))
+    elif end == OFFSET_MAX:
+        end = snapshot.log_end_offset(log_id)
+    if last is None:
+        offsets = list(islice(snapshot.key_history(log_id, key, start, end), PAGE_RECORDS + 1))
+    else:
+        newest = islice(snapshot.key_history(log_id, key, start, end, backward=True), min(last, OFFSET_MAX))
+        offsets = list(deque(newest, PAGE_RECORDS + 1))[::-1]
+    page = KeyPage(partition, (), offsets.pop() if len(offsets) > PAGE_RECORDS else max(start, end), max(start, end))
+    batches = snapshot.batches_at(log_id, offsets) if offsets else ()
+    return _Found(page, batches, not batches or snapshot.is_published(batches[-1][0]))
+
+
+def _read(
+    engine: Engine, source: Source, partition: int, batches: Sequence[tuple[BatchRow, list[int]]]
+) -> tuple[list[Fetched], int]:
+    """Return the records of the first batches, and how many batches these are. They end before an unreadable one."""
+    log_id, size, count = source.topic.log_id(partition), 0, 0
+    runs: dict[tuple[int, int, bool], list[Any]] = {}
+    run, kind = list[Any](), None
+    for row, offsets in batches:
+        view = log_reader.read_batch(engine, log_id, row)
+        try:
+            found = None if view is None or size > PAGE_BYTES else batch.records_at(view, offsets)
+        except CorruptRecordError:
+            found = None
+        if found is None:
+            break
+        envelope, records = found
+        if kind != (envelope.leader_epoch, envelope.is_log_append_time):
+            kind = envelope.leader_epoch, envelope.is_log_append_time
+            run = runs[count, *kind] = []
+        run += records
+        size += row.length if len(records) == envelope.count else sum(len(one[3] or b"") for one in records)
+        count += 1
+    fetched = [
+        Fetched(source, partition, Columns(*zip(*records, strict=True)), epoch, is_log_append_time)
+        for (_, epoch, is_log_append_time), records in runs.items()
+        if records
+    ]
+    return fetched, count
 
 
 def _publish_all(engine: Engine) -> None:
@@ -71,31 +124,6 @@ def _publish_all(engine: Engine) -> None:
     positions = engine.read(lambda snapshot: snapshot.positions)
     if positions.published < positions.tail:
         engine.flush()
-
-
-def _read(reader: PartitionReader) -> Columns | None:
-    try:
-        reader.fetched = fetched = reader.log.next_batch()
-    except OffsetOutOfRangeError:
-        return None
-    return None if fetched is None else log_reader.between(fetched.columns, reader.start, reader.end)
-
-
-def bounded(engine: Engine, source: Source) -> Source:
-    """Make a read of one key end at the key's last record, if the topic has a key index and the read has an end."""
-    key = source.only_key
-    ranges = source.ranges
-    if key is not None and source.topic.settings["key_index"]:
-        log_ids = [source.topic.log_id(one.partition) for one in ranges]
-        ends = engine.read(lambda snapshot: [snapshot.key_end_offset(log_id, key) for log_id in log_ids])
-        ranges = [_up_to(one, end) for one, end in zip(ranges, ends, strict=True)]
-    return source._replace(ranges=ranges)
-
-
-def _up_to(wanted: Range, end: int | None) -> Range:
-    if end is None or wanted.end is None:  # a key that was deleted may be missing from the index
-        return wanted
-    return wanted._replace(end=min(wanted.end, end))
 
 
 def latest_of_all(engine: Engine, source: Source) -> LocalReader:

@@ -165,6 +165,9 @@ class KafkaTopics:
         offsets = [TopicPartition(topic.name, partition, offset) for partition, offset in before.items()]
         self._cluster.request(f"deleting records of topic {topic.name!r}", "delete_records", offsets)
 
+    def delete_key(self, topic: TopicState, key: bytes) -> int:
+        raise unsupported("delete_key()", "append a tombstone to a compacted topic, or use a kafkalite store or server")
+
     def _offsets(
         self,
         topic: TopicState,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from kafkalite import config
-from kafkalite.backend import Fetched, Source, Topics
+from kafkalite.backend import Fetched, KeyPage, KeyRange, Source, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import RecordTooLargeError
 from kafkalite.formats.records import batch
@@ -15,6 +15,7 @@ from kafkalite.protocol.apis.admin import ADMIN, AdminRequest
 from kafkalite.protocol.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.protocol.signatures import TopicDescription, signature_of
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, ClusterConnection
+from kafkalite.remote.native.batches import MAX_OFFSET
 
 R = TypeVar("R")
 
@@ -22,36 +23,12 @@ R = TypeVar("R")
 # Lookup
 
 
-def get(
-    connection: ClusterConnection, source: Source, key: bytes, partition_of: Callable[[bytes], int]
-) -> Fetched | None:
-    """Return the last record of a key, unless it is a tombstone. The topic is refreshed if it has more partitions."""
-    partition, response = _lookup(connection, source.topic, key, partition_of, include_record=True)
-    if response.records is None:
-        return None
-    header, columns = batch.decode(response.records)
-    return Fetched(source, partition, columns, header.leader_epoch, header.is_log_append_time)
-
-
-def key_end_offset(connection: ClusterConnection, topic: TopicState, partition: int, key: bytes) -> int | None:
-    """Return the offset after a key's last record, even a tombstone.
-
-    None means that the index lacks the key. The partition may still have records of it, if the key was deleted.
-    """
-    end = _lookup(connection, topic, key, lambda _: partition, include_record=False)[1].end_offset
-    return None if end < 0 else end
-
-
-def _lookup(
-    connection: ClusterConnection,
-    topic: TopicState,
-    key: bytes,
-    partition_of: Callable[[bytes], int],
-    *,
-    include_record: bool,
-) -> tuple[int, LookupResponse]:
+def history(connection: ClusterConnection, source: Source, wanted: KeyRange) -> KeyPage:
+    """Return the first records of a key. The topic is refreshed if it has more partitions."""
+    topic, (key, partition_of, *bounds) = source.topic, wanted
     if len(key) > MAX_KEY_BYTES:
         raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
+    start, end, last = (-1 if one is None else min(one, MAX_OFFSET) for one in bounds)
     while True:
         count = topic.partition_count
         partition = partition_of(key)
@@ -59,11 +36,19 @@ def _lookup(
             refresh(connection, topic).log_id(partition)  # raises UnknownPartitionError
             continue
         request = LookupRequest(
-            name=topic.name, topic_id=topic.topic_id, partition=partition, record_key=key, include_record=include_record
+            name=topic.name,
+            topic_id=topic.topic_id,
+            partition=partition,
+            record_key=key,
+            start=start,
+            end=end,
+            last=last,
         )
         response: LookupResponse = connection.call(LOOKUP, request)
         if response.partition_count == count:
-            return partition, response
+            batches = (batch.decode(one.records) for one in response.batches)
+            found = [Fetched(source, partition, some, at.leader_epoch, at.is_log_append_time) for at, some in batches]
+            return KeyPage(partition, found, response.start, response.end, response.damage)
         refresh(connection, topic)
 
 

@@ -31,6 +31,7 @@ from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.access.acls import read_acls, restriction
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.access.users import first_credentials
+from kafkalite.storage.cleaner.key_deletion import delete_key
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
 from kafkalite.system.network import host_and_port
@@ -235,6 +236,8 @@ _ROWS: Final = (
     Method(Topics.delete, _needs("DELETE", "TOPIC"), MAINTENANCE,
            lambda call, name: call.broker.store.delete_topic(call.broker.topics.find(name).name)),
     Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE, _delete_records),
+    Method(Topics.delete_key, _needs("DELETE", "TOPIC"), MAINTENANCE,
+           lambda call, topic, key: delete_key(call.broker.engine, topic, key)),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            lambda call, topic: delayed.count(call.broker.engine, topic)),

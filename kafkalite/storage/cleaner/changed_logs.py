@@ -3,7 +3,7 @@
     1  deletes the rows of removed batches; if the log's topic was deleted, all its rows
     2  counts the new batches
     3  sweeps the key index for stale rows, once the log has changed by half as many records as it has keys
-    4  records when retention or compaction will have work, and removes the mark
+    4  records when retention, compaction or merging will have work, and removes the mark
 
 All this happens under CLEANER and WRITE, in transactions of a few rows: they block appends, and need free pages. A log
 stays marked until it is done, so the next cleaning continues after a kill.
@@ -17,7 +17,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
-from kafkalite.storage.cleaner import compaction, retention
+from kafkalite.storage.cleaner import compaction, merging, retention
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.ledger import key_of
@@ -55,7 +55,7 @@ def sweep_keys(engine: Engine, log_ids: Iterable[int]) -> None:
 
     for log_id in log_ids:
         with engine.reading, engine.snapshot() as transaction:
-            has_keys = index.next_log(transaction, index.KEYS, log_id) == log_id
+            has_keys = key_index.has_rows(transaction, log_id)
         if has_keys:
             engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, request, log_id)
     update(engine, finishes_sweeps=True)
@@ -129,8 +129,10 @@ class _Update:
         start, _ = index.log_bounds(transaction, log_id)
         if not (self._delete_batches(log_id, start) and self._count(log_id)):
             return False
-        is_indexed = topic is not None and topic.settings["key_index"]
-        is_swept = self._sweep(log_id, start) if is_indexed else self._delete_rows(index.KEYS, log_id)
+        if topic is not None and topic.settings["key_index"]:
+            is_swept = self._sweep(log_id, start)
+        else:
+            is_swept = all(self._delete_rows(table, log_id) for table in key_index.TABLES)
         if not is_swept and self._finishes_sweeps:
             return False
         due_ms = ledger.NEVER
@@ -138,6 +140,8 @@ class _Update:
             due_ms = retention.due_ms(self._engine, transaction, log_id, topic)
             if topic.is_compacted:
                 due_ms = min(due_ms, compaction.due_ms(self._engine, transaction, log_id, topic.settings))
+            elif merging.is_due(transaction, log_id, topic):
+                due_ms = 0
         ledger.set_totals(transaction, log_id, due_ms=min(max(0, due_ms), ledger.NEVER))
         if is_swept and index.batch_at(transaction, log_id, ledger.totals(transaction, log_id).end) is None:
             transaction.delete(key_of(ledger.CHANGED, log_id))
@@ -151,21 +155,23 @@ class _Update:
         if rows:
             clean_end = index.cleaned(transaction, log_id).end if log_id >= FIRST_USER_LOG else 0
             dirty = known.dirty + sum(row.length for row in rows if row.last_offset >= clean_end)
-            ledger.set_totals(transaction, log_id, end=rows[-1].last_offset + 1, dirty=dirty)
+            small = known.small + sum(row.length < merging.SMALL_BYTES for row in rows)
+            ledger.set_totals(transaction, log_id, end=rows[-1].last_offset + 1, dirty=dirty, small=small)
             ledger.count(transaction, log_id, rows)
         return is_done
 
     def _sweep(self, log_id: int, start: int) -> bool:
-        """Delete the keys whose last record was removed, or is a tombstone."""
+        """Delete the rows of the key index whose last record was removed."""
         transaction = self._transaction
         known = ledger.totals(transaction, log_id)
-        if not known.next_key and start + known.end < known.sweep_at:
+        if not known.next_key and (not start or start + known.end < known.sweep_at):
             return True
         end, _ = index.log_end(transaction, log_id)
         added, self._swept_at = end - self._swept_at.get(log_id, end), {log_id: end}
-        keys = index.rows(transaction, key_of(index.KEYS, log_id), known.next_key)
+        prefixes = [key_of(table, log_id) for table in key_index.TABLES]
+        keys = (row for one in prefixes for row in index.rows(transaction, one, max(one, known.next_key)))
         rows, is_done = self._some(keys, 4 * added)  # otherwise a writer of new keys could stay ahead forever
-        stale: ledger.Rows = [(key, None) for key, value in rows if key_index.ROW.unpack(value)[0] < start]
+        stale: ledger.Rows = [(key, None) for key, value in rows if key_index.last_offset(value) < start]
         index.put_rows(transaction, stale)
         sweep_at = (known.sweep_at if known.next_key else start + known.end) + (len(rows) - len(stale)) // 2
         ledger.set_totals(transaction, log_id, sweep_at=sweep_at, next_key=b"" if is_done else rows[-1][0] + b"\0")

@@ -11,6 +11,9 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
 
+Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before step 4 of one that
+the user asks for (`merging`).
+
 A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
 reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
 expiration period, so a row is read about that often after its last use, and expires that much late at most.
@@ -51,7 +54,7 @@ from kafkalite.log import log
 from kafkalite.model import Progress
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.cleaner import changed_logs, compaction, published
+from kafkalite.storage.cleaner import changed_logs, compaction, merging, published
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits
 from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
@@ -68,6 +71,9 @@ RETRY_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
 MAX_INLINE_ROWS: Final = 100_000
 """Maximum number of index rows to process while a caller waits: a few tenths of a second."""
+MERGE_SECONDS: Final = 1.0
+MERGE_PAUSE: Final = 0.25
+"""Seconds for which merging holds CLEANER, and for which it then leaves that to others."""
 SWEEPS: Final = 16
 SMALL_TABLE_ROWS: Final = 100
 """A table with at most this many rows is swept in every cleaning."""
@@ -87,12 +93,14 @@ class CompactReport(NamedTuple):
         freed_bytes: The total size in bytes of the freed segments.
         problems: The partitions that were not cleaned completely, for example because a batch was unreadable.
         expired: The number of records removed by retention.
+        merged: The number of small batches that were merged into larger ones.
     """
 
     superseded: int = 0
     freed_bytes: int = 0
     problems: Sequence[str] = ()
     expired: int = 0
+    merged: int = 0
 
 
 class Cleaner:
@@ -121,13 +129,39 @@ class Cleaner:
         self._cleaning_thread = 0
         self._is_pending = False
         """Whether the space of removed records is still to be freed."""
+        self._is_merging = self._is_closing = False
 
     # Scheduling
 
     def start(self, then: Callable[[], object]) -> None:
         """Clean in the cleaner's own thread, then call `then` there."""
         self._thread.after(0, self._run_once)
+        self._thread.after(0, self._start_merging)
         self._thread.after(0, then)
+
+    def _start_merging(self) -> None:
+        if not self._is_merging:
+            self._merge_some()
+
+    def _merge_some(self) -> None:
+        """Merge for a while, then continue after a pause. At the end, free the space."""
+        engine, self._is_merging = self._engine(), False
+        if engine is None or not engine.is_open or engine.is_following or self._is_closing:
+            return
+        deadline = clock.Deadline(MERGE_SECONDS)
+        with self._logged(engine):
+            logs = [(topic, log_id) for topic, due in _due_logs(engine) for log_id in due.values()]
+            if not (logs := [(topic, log_id) for topic, log_id in logs if _is_merge_due(engine, log_id, topic)]):
+                return
+            with self._locked(engine, MERGE_SECONDS):
+                for topic, log_id in logs:
+                    if merging.merge(engine, log_id, topic, stops=lambda: self._is_closing or deadline.passed())[1]:
+                        self._is_merging = True
+                        self._thread.after(MERGE_PAUSE, self._merge_some)
+                        break
+                else:
+                    self._free(engine)
+            engine.checkpoint_later()
 
     def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment."""
@@ -184,18 +218,26 @@ class Cleaner:
         self._thread.after(seconds, self._run_once)
 
     def catch_up(self) -> None:
-        """Wait for a cleaning in progress, and run a deferred one."""
-        self._thread.finish(None)
+        """Wait for a cleaning in progress, and run a deferred one. Merging stops."""
+        try:
+            self._is_closing = True
+            self._thread.finish(None)
+        finally:
+            self._is_closing = False
         if self._is_pending:
             self._run_once()
 
     def _run_once(self) -> None:
         """Clean, unless another process does. No caller waits for it, so errors are logged."""
         engine = self._engine()
-        if engine is None or not engine.is_open:
-            return
+        if engine is not None and engine.is_open:
+            with self._logged(engine):
+                self.clean(timeout=0)
+
+    @contextlib.contextmanager
+    def _logged(self, engine: Engine) -> Iterator[None]:
         try:
-            self.clean(timeout=0)
+            yield
         except (StoreBusyError, ClosedError):
             pass
         except (KafkaliteError, OSError) as error:
@@ -236,7 +278,7 @@ class Cleaner:
             freed = 0
             while not engine.is_following:
                 try:
-                    report = self._remove(engine, force, progress)
+                    report = self._remove(engine, force, progress, merges=force and not is_short)
                     break
                 except StoreFullError:  # free what was removed so far, which may make room for the rest
                     room = engine.space.room(Priority.FREEING)
@@ -249,6 +291,8 @@ class Cleaner:
             if engine.positions().tail != last_tail:
                 with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
                     engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
+        if report.merged:
+            engine.checkpoint_later()
         return report._replace(freed_bytes=freed)
 
     @contextlib.contextmanager
@@ -293,10 +337,10 @@ class Cleaner:
             self._warned.add((text, ""))
             log().warning("%s", text)
 
-    def _remove(self, engine: Engine, force: bool, progress: Progress | None) -> CompactReport:
+    def _remove(self, engine: Engine, force: bool, progress: Progress | None, *, merges: bool) -> CompactReport:
         """Run the steps that append to the journal."""
         changed_logs.update(engine)
-        problems, old, superseded = list[str](), 0, 0
+        problems, old, superseded, merged = list[str](), 0, 0, 0
         for topic, due in _due_logs(engine):
             with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
                 starts, count = apply_retention(engine, topic, due)
@@ -317,7 +361,8 @@ class Cleaner:
             changed_logs.sweep_keys(
                 engine, (one for topic in topics if topic.settings["key_index"] for one in topic.log_ids)
             )
-            logs = [(topic, *one) for topic in topics if topic.is_compacted for one in enumerate(topic.log_ids)]
+            topics = [topic for topic in topics if topic.is_compacted or (merges and merging.max_bytes(topic))]
+            logs = [(topic, *one) for topic in topics for one in enumerate(topic.log_ids)]
         else:
             changed_logs.update(engine)
             logs = [(topic, *one) for topic, due in _due_logs(engine) if topic.is_compacted for one in due.items()]
@@ -325,10 +370,13 @@ class Cleaner:
             if progress is not None:
                 progress(done, len(logs))
             with self._isolated(f"topic {topic.name!r}, partition {number} is not compacted further", problems):
-                superseded += compaction.compact(engine, log_id, topic.settings, force=force)
+                if topic.is_compacted:
+                    superseded += compaction.compact(engine, log_id, topic.settings, force=force)
+                else:
+                    merged += merging.merge(engine, log_id, topic, force=True)[0]
         if progress is not None:
             progress(len(logs), len(logs))
-        return CompactReport(superseded, 0, tuple(problems), old)
+        return CompactReport(superseded, 0, tuple(problems), old, merged)
 
     @contextlib.contextmanager
     def _isolated(self, consequence: str, problems: list[str]) -> Iterator[None]:
@@ -365,7 +413,7 @@ class Cleaner:
 
 
 def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
-    """Return the topics in which retention or compaction has work, each with those logs by partition."""
+    """Return the topics in which the cleaner has work, each with those logs by partition."""
     now_ms, found = clock.now_ms(), dict[bytes, tuple[TopicState, dict[int, int]]]()
     rows = (ledger.DUE_KEY.unpack(key) for key, _ in published.table(engine, ledger.DUE))
     topic = None
@@ -376,6 +424,11 @@ def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
         if topic is not None:  # its logs have ascending ids
             found.setdefault(topic.topic_id, (topic, {}))[1][bisect_left(topic.log_ids, log_id)] = log_id
     return list(found.values())
+
+
+def _is_merge_due(engine: Engine, log_id: int, topic: TopicState) -> bool:
+    with engine.reading, engine.snapshot() as transaction:
+        return merging.is_due(transaction, log_id, topic)
 
 
 def _may_have_work(engine: Engine) -> bool:

@@ -30,6 +30,7 @@ import contextlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, compress, takewhile
+from math import inf
 from typing import Any, Final, NamedTuple
 
 import lmdb
@@ -42,6 +43,7 @@ from kafkalite.formats.records.envelope import (
     HEADER_SIZE,
     LOG_APPEND_TIME,
     MAX_BATCH_RECORDS,
+    NO_TIMESTAMPS,
     Envelope,
     SealedBatch,
     parse,
@@ -196,10 +198,11 @@ def filter_batch(
             horizon_ms = None
     left = _picked(columns, kept)
     is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
-    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, _size_of(left))
+    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, size_of(left))
 
 
-def _size_of(columns: Columns) -> int:
+def size_of(columns: Columns) -> int:
+    """Return an upper bound of the bytes of records, uncompressed."""
     contents = sum(map(len, filter(None, chain(columns.keys, columns.values))))
     headers = chain.from_iterable(filter(None, columns.headers))
     named = sum(HEADER_OVERHEAD + len(name.encode()) + len(value or b"") for name, value in headers)
@@ -207,13 +210,17 @@ def _size_of(columns: Columns) -> int:
 
 
 @dataclass(slots=True)
-class _Merge:
+class Merge:
     """Consecutive batches of a log, to be joined into one copy."""
 
     log_id: int
     max_bytes: int
+    max_replaced_bytes: float = inf
+    codec: int = compression.NONE
+    """The copy is also compressed if any of the batches is."""
     rests: list[RetainedBatch] = field(default_factory=list)
     size: int = 0
+    replaced_bytes: int = 0
     count: int = 0
     latest_ms: int = index.NO_TIMESTAMP
     horizon_ms: int | None = None
@@ -230,7 +237,9 @@ class _Merge:
             is_large
             or rest.is_separate
             or first.is_separate
+            or rest.envelope.base_offset != self.rests[-1].row.last_offset + 1
             or self._differs(rest)
+            or self.replaced_bytes + rest.row.length > self.max_replaced_bytes
             or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
             or self.count + len(rest.columns.values) > MAX_BATCH_RECORDS
             or len(self.rests) >= ROWS_PER_STEP
@@ -238,7 +247,10 @@ class _Merge:
         )
 
     def _differs(self, rest: RetainedBatch) -> bool:
-        """Return whether append times or delete horizons differ, so that one batch cannot hold both."""
+        """Return whether leader epochs, append times or delete horizons differ: one batch cannot hold both."""
+        first, other = self.rests[0].envelope, rest.envelope
+        if first.leader_epoch != other.leader_epoch or (first.attributes ^ other.attributes) & NO_TIMESTAMPS:
+            return True
         append_time_ms = self.append_time_ms if self.count else rest.append_time_ms
         have = self.append_time_ms, self.horizon_ms
         if self.count and rest.columns.values and have != (rest.append_time_ms, rest.horizon_ms):
@@ -246,12 +258,14 @@ class _Merge:
         return append_time_ms is not None and append_time_ms != max(self.latest_ms, rest.envelope.max_timestamp)
 
     def add(self, rest: RetainedBatch) -> None:
+        """Add the next batch."""
         if rest.columns.values and not self.count:
             self.horizon_ms, self.append_time_ms = rest.horizon_ms, rest.append_time_ms
         self.rests.append(rest)
         self.latest_ms = max(self.latest_ms, rest.envelope.max_timestamp)
         self.count += len(rest.columns.values)
         self.size += rest.size
+        self.replaced_bytes += rest.row.length
 
     def copies(self) -> Iterator[Copy]:
         """Yield the copy, unless all batches can stay unchanged."""
@@ -270,12 +284,12 @@ class _Merge:
         base_ms = columns.timestamps_ms[0] if self.count else self.latest_ms
         if min(columns.timestamps_ms, default=0) < 0:  # otherwise a delta could exceed 64 bits
             base_ms = 0
-        attributes = 0 if self.append_time_ms is None else LOG_APPEND_TIME
+        attributes = first.attributes & NO_TIMESTAMPS | (0 if self.append_time_ms is None else LOG_APPEND_TIME)
         if self.horizon_ms is not None:
             base_ms = self.horizon_ms
         if self.horizon_ms is not None or not self.count:  # which also says that no record was lost
             attributes |= DELETE_HORIZON
-        codec = compression.ZSTD if any(rest.envelope.codec for rest in self.rests) else compression.NONE
+        codec = compression.ZSTD if any(rest.envelope.codec for rest in self.rests) else self.codec
         producer = (first.producer_id, first.producer_epoch, first.base_sequence)
         return seal(
             _payload(columns, first.base_offset, base_ms, codec),
@@ -286,24 +300,27 @@ class _Merge:
 
 def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> bytes | memoryview:
     offsets, timestamps, keys, values, headers = columns
+    is_dense = bool(offsets) and offsets[-1] - base_offset == len(offsets) - 1
     return native.encode(
         values,
         keys=keys if any(key is not None for key in keys) else None,
         base_timestamp=base_ms,
         timestamp_deltas=[timestamp - base_ms for timestamp in timestamps] or None,
         headers=headers if any(headers) else None,
-        offset_deltas=[offset - base_offset for offset in offsets],
+        offset_deltas=None if is_dense else [offset - base_offset for offset in offsets],
         codec=codec,
     ).payload
 
 
-def compacted(log_id: int, rests: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:
+def compacted(
+    log_id: int, rests: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES, max_replaced_bytes: float = inf
+) -> Iterator[Copy]:
     """Yield copies for what is left of a log's batches, except for unchanged ones."""
-    run = _Merge(log_id, max_bytes)
+    run = Merge(log_id, max_bytes, max_replaced_bytes)
     for rest in rests:
         if not run.accepts(rest):
             yield from run.copies()
-            run = _Merge(log_id, max_bytes)
+            run = Merge(log_id, max_bytes, max_replaced_bytes)
         run.add(rest)
     yield from run.copies()
 
@@ -382,8 +399,9 @@ class _Log:
         group: list[Copy] = []
         before, self._horizon_ms = (self._clean_end, self._horizon_ms), 0
         max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
-        for copy in compacted(self._id, self._retained_batches(latest, end), max_bytes):
-            if group and _is_full([*group, copy]):
+        replaced_bytes = COPY_BYTES if self._settings["key_index"] else inf  # they are decoded again, under WRITE
+        for copy in compacted(self._id, self._retained_batches(latest, end), max_bytes, replaced_bytes):
+            if group and _is_full([*group, copy], replaced_bytes):
                 self._replace(group)
                 group = []
             group.append(copy)
@@ -457,7 +475,7 @@ class _Log:
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
 
 
-def _is_full(group: Sequence[Copy]) -> bool:
-    return (
-        sum(copy.batch.size for copy in group) > COPY_BYTES or sum(len(copy.replaced) for copy in group) > ROWS_PER_STEP
-    )
+def _is_full(group: Sequence[Copy], max_replaced_bytes: float) -> bool:
+    replaced = [row.length for copy in group for row in copy.replaced]
+    is_large = sum(copy.batch.size for copy in group) > COPY_BYTES
+    return is_large or len(replaced) > ROWS_PER_STEP or sum(replaced) > max_replaced_bytes

@@ -249,13 +249,13 @@ class _Source:
         """The batch that was read last, if only in part."""
 
     def ranges(self) -> Iterator[_Range]:
-        """Yield the offsets in order: batch by batch, or record by record where compaction has joined batches."""
+        """Yield the offsets in order: batch by batch, or record by record where the cleaner may have joined batches."""
         earlier = self._topic.earlier_end_offsets
         generations = [ends[self.partition] if self.partition < len(ends) else 0 for ends in earlier]
         first = self.start
         for row in published.forward(self._engine, self._log_id):
             end = row.last_offset + 1
-            if row.is_copy and self._topic.is_compacted:
+            if row.is_copy:
                 starts = [record[:2] for record in self.read(row, first, end)[1]]
             else:
                 cuts = sorted({first, *(one for one in generations if first < one < end)})

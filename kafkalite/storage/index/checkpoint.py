@@ -27,9 +27,12 @@ from contextlib import AbstractContextManager, nullcontext
 from struct import Struct
 from typing import Final, NamedTuple
 
+import lmdb
+import msgpack
+
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
@@ -39,6 +42,17 @@ from kafkalite.system.locks import CleanerLock
 MIN_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
 """
+MIN_BATCHES: Final = 32_768
+BATCH_BYTES: Final = 4096
+"""It is also taken after this many batches, unless the index has more than `BATCH_BYTES` for each of them. Replaying a
+batch takes about as long as copying and restoring that much.
+"""
+CHECK_BATCHES: Final = MIN_BATCHES // 4
+"""Appended batches between two calls of `is_due`."""
+REPLACED_PER_BATCH: Final = 8
+"""Replaying a copy that replaces this many batches costs as much as replaying one batch."""
+COVERED: Final = ledger.MEMOS + b"checkpoint"
+"""The value of `Positions.batches` from which recovery would have to replay."""
 MAGIC: Final = b"klcheckp"
 _TRAILER: Final = Struct(">8sI4xQQ")
 _CHUNK: Final = MIB
@@ -63,8 +77,25 @@ def is_due(environment: Index, place: Place) -> bool:
         growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
         is_lost = tail > 0 and index.get(transaction, index.SEGMENT_KEY.pack(index.SEGMENT, last)) is None
         positions, size = index.read_positions(transaction), environment.map.used_bytes()
+        batches: int = positions.batches - (ledger.memo(transaction, COVERED) or 0)
     written = (segment.number_of(positions.tail) - last) * positions.segment_size  # freed segments have no rows
-    return (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
+    is_slow = batches >= max(MIN_BATCHES, size // BATCH_BYTES)
+    return is_slow or (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
+
+
+def next_check(batches: int) -> int:
+    """Return the value of `Positions.batches` at which to call `is_due` again."""
+    return (batches // CHECK_BATCHES + 1) * CHECK_BATCHES
+
+
+def set_covered(transaction: lmdb.Transaction, batches: int) -> None:
+    """Record that recovery would replay the batches from this count on."""
+    transaction.put(COVERED, msgpack.packb(batches))
+
+
+def add_replaced(transaction: lmdb.Transaction, count: int) -> None:
+    """Record that recovery would have to replace this many more batches by copies."""
+    set_covered(transaction, (ledger.memo(transaction, COVERED) or 0) - count // REPLACED_PER_BATCH)
 
 
 def take(
@@ -72,9 +103,9 @@ def take(
     place: Place,
     flush: Callable[[int], object],
     room: Callable[[], AbstractContextManager[None]] = nullcontext,
-) -> None:
+) -> int:
     """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position, and
-    `room` provides the disk space.
+    `room` provides the disk space. Return the argument for `set_covered`.
 
     Do not call this in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or
     cleans.
@@ -84,8 +115,8 @@ def take(
         fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)
-            tail = environment.copy(fd).tail
-            flush(tail)
+            positions = environment.copy(fd)
+            flush(tail := positions.tail)
             size, digest = disk.file_size(fd), 0
             for at in range(0, size, _CHUNK):
                 digest = hash64(disk.read(fd, _CHUNK, at), digest)
@@ -98,6 +129,7 @@ def take(
             raise
         finally:
             disk.close(fd)
+    return positions.batches
 
 
 def remove(place: Place) -> None:

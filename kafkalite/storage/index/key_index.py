@@ -1,30 +1,35 @@
-"""The key index: where the last record of each key is, for topics with the setting `key_index`.
+"""The key index: the offsets of each key's records, for topics with the setting `key_index`.
 
-It is a table of the index (`index.KEYS`) with one row for each key of a partition. The commit that appends a record
-writes the row of its key.
+The commit that appends a record adds an *entry* to the row of its key: the record's offset (8, signed), or -1 - offset
+if the record has no value (a tombstone). When that row is full, all entries but the last move to a second table.
 
-    key     log id (4), the record's key. Of a key longer than `MAX_KEY_BYTES` bytes the first ones, then its digest
-    value   offset of the key's last record (8, signed); when that record has no value (a tombstone), -1 - offset
+    table     key after the first byte                                     value
+    KEYS      log id (4), token                                            the key's last entries, oldest first
+    HISTORY   log id (4), length of the token (2), token, an offset (8)    earlier entries, up to that offset
 
-The digest is BLAKE2b with 256 bits, which has no known collisions, so none are handled.
+A key is its own token. Of a key longer than `MAX_KEY_BYTES` bytes, the token has the first ones, then its digest:
+BLAKE2b with 256 bits, which has no known collisions, so none are handled.
 
-A row has no effect when its record was removed, when its record is a tombstone, or when the topic has no key index
-(any more). The cleaner deletes such rows (`cleaner.changed_logs`).
+Entries are offsets, not positions, so moving or merging batches changes none. A copy that drops records removes their
+entries (`remove_dropped`). An entry has no effect when it lies before the log start offset, or when the topic has no
+key index (any more). The cleaner deletes the rows that have only such entries (`cleaner.changed_logs`).
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Mapping, Sequence
-from struct import Struct
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import chain, takewhile
+from struct import Struct, unpack
 from types import MappingProxyType
 from typing import Final
 
 import lmdb
+import msgpack
 
 from kafkalite.common.operation import NO_RECORD
 from kafkalite.errors import CorruptRecordError, TopicSettingsError, UnsupportedError
 from kafkalite.formats.records import batch
-from kafkalite.formats.records.envelope import Envelope
-from kafkalite.formats.records.native import Columns
+from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE, TRANSACTIONAL, SealedBatch, parse
+from kafkalite.formats.records.native import Columns, pick
 from kafkalite.storage import catalog
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
@@ -35,47 +40,140 @@ from kafkalite.system.clock import Deadline
 MAX_KEY_BYTES: Final = 255
 """Bytes of a key that a row holds as it is. A longer key takes one byte more, so no row can mean two keys."""
 DIGEST_SIZE: Final = 32
-ROW: Final = Struct(">q")
-WRITE_SECONDS: Final = 0.005
-"""Time that one step of `KeyIndexBuilder` may block appends; each step indexes at least one batch."""
+ENTRY: Final = Struct(">q")
+MAX_ROW_BYTES: Final = 32 * ENTRY.size
+MAX_HISTORY_ROW_BYTES: Final = 4 * MAX_ROW_BYTES
+TABLES: Final = (index.KEYS, index.HISTORY)
+WRITE_SECONDS: Final = 0.0025
+"""Time that one step of `KeyIndexBuilder` reads batches, at least one. It blocks appends for about twice as long."""
+DERIVE_SECONDS: Final = 0.25
+"""The same while nothing appends. The longer a step, the more records of a key share one write."""
 
-_pack = ROW.pack
+Entries = dict[bytes, bytes]
+"""New entries, by the key of their row in `KEYS`."""
+
+_pack = ENTRY.pack
+_pack_log = index.LOG_KEY.pack
+_KEYS: Final = index.KEYS[0]
+_TOKEN: Final = index.LOG_KEY.size
+_NOT_PLAIN: Final = CODEC_BITS | TRANSACTIONAL | CONTROL
 
 
 def row_key(log_id: int, key: bytes) -> bytes:
-    """Return the key of the row that belongs to a record's key."""
+    """Return the key of the row in `KEYS` that belongs to a record's key."""
     if len(key) > MAX_KEY_BYTES:
         from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
 
         key = key[: MAX_KEY_BYTES + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
-    return index.LOG_KEY.pack(index.KEYS[0], log_id) + key
+    return _pack_log(_KEYS, log_id) + key
 
 
-def rows(log_id: int, whole: bytes | memoryview) -> dict[bytes, bytes]:
-    """Return the rows that a whole batch sets. Raises `UnsupportedError` for a batch of an undecided transaction."""
-    return _rows(log_id, *batch.decode(whole))
+def _history_prefix(row: bytes) -> bytes:
+    return index.HISTORY + row[1:_TOKEN] + (len(row) - _TOKEN).to_bytes(2) + row[_TOKEN:]
 
 
-def _rows(log_id: int, envelope: Envelope, columns: Columns) -> dict[bytes, bytes]:
-    if envelope.is_transactional or envelope.is_control:
+def last_entry(value: bytes) -> int:
+    """Return the last entry of a row."""
+    return int.from_bytes(value[-8:], signed=True)
+
+
+def last_offset(value: bytes) -> int:
+    """Return the offset of a row's last record, tombstone or not."""
+    entry = int.from_bytes(value[-8:], signed=True)
+    return entry if entry >= 0 else -1 - entry
+
+
+def _offsets(value: bytes) -> list[int]:
+    return [entry if entry >= 0 else -1 - entry for entry in unpack(f">{len(value) >> 3}q", value)]
+
+
+def _kept(value: bytes, is_kept: Callable[[int], bool]) -> bytes:
+    return b"".join(value[8 * at : 8 * at + 8] for at, offset in enumerate(_offsets(value)) if is_kept(offset))
+
+
+# Writing
+
+
+def entries_of(log_id: int, sealed: SealedBatch, base_offset: int) -> Entries:
+    """Return the entries of a batch. Raises `UnsupportedError` for a batch of an undecided transaction."""
+    attributes = sealed.fields[1]
+    if sealed.last_offset_delta == 0 < sealed.count and sealed.magic == MAGIC_NATIVE and not attributes & _NOT_PLAIN:
+        values, keys, *_ = msgpack.unpackb(sealed.payload)
+        if keys and keys[0] is not None:
+            return {row_key(log_id, keys[0]): _pack(base_offset if values[0] is not None else -1 - base_offset)}
+    _refuse_transactions(attributes)
+    return _entries(log_id, [batch.opened(sealed, base_offset)[1]])
+
+
+def _refuse_transactions(attributes: int) -> None:
+    if attributes & (TRANSACTIONAL | CONTROL):
         raise UnsupportedError(
             "a topic with key_index=True does not accept transactions from Kafka clients, because records are "
             "indexed before their transaction completes: use store.transaction(), or topic.alter(key_index=False)"
         )
-    log = row_key(log_id, b"")
-    return {
-        (log + key if len(key) <= MAX_KEY_BYTES else row_key(log_id, key)): _pack(
-            offset if value is not None else -1 - offset
-        )
-        for key, value, offset in zip(columns.keys, columns.values, columns.offsets, strict=True)
-        if key is not None
-    }
 
 
-def offset_of(row: bytes) -> int:
-    """Return the offset of the key's last record, tombstone or not."""
-    offset: int = ROW.unpack(row)[0]
-    return offset if offset >= 0 else -1 - offset
+def _entries(log_id: int, batches: Sequence[Columns]) -> Entries:
+    by_key: dict[bytes | None, list[bytes]] = {}
+    for offsets, _, keys, values, _ in batches:
+        for key, value, offset in zip(keys, values, offsets, strict=True):
+            by_key.setdefault(key, []).append(_pack(offset if value is not None else -1 - offset))
+    return {row_key(log_id, key): b"".join(some) for key, some in by_key.items() if key is not None}
+
+
+def add(transaction: lmdb.Transaction, entries: Entries) -> None:
+    """Add the entries of records that come after all that the index has of their log."""
+    for row, new in entries.items():
+        value: bytes = transaction.get(row, b"") + new  # type: ignore[operator]  # buffers are never requested
+        if len(value) > MAX_ROW_BYTES:
+            prefix, earlier, value = _history_prefix(row), value[:-8], value[-8:]
+            for at in range(0, len(earlier), MAX_HISTORY_ROW_BYTES):
+                part = earlier[at : at + MAX_HISTORY_ROW_BYTES]
+                transaction.put(prefix + last_offset(part).to_bytes(8), part)
+        transaction.put(row, value)
+
+
+def remove_dropped(
+    transaction: lmdb.Transaction, journal: Journal, log_id: int, copy: SealedBatch, base_offset: int
+) -> None:
+    """Remove the entries of the records that a copy lacks. Call it before the copy replaces the batches."""
+    if copy.count > copy.last_offset_delta or not has_rows(transaction, log_id):
+        return
+    replaced = index.batches(transaction, log_id, base_offset, base_offset + copy.last_offset_delta + 1)
+    views = [view for row in replaced if (view := _read(journal, log_id, row)) is not None]
+    if sum(parse(view).count for view in views) == copy.count:
+        return
+    kept, dropped = set(batch.opened(copy, base_offset)[1].offsets), dict[bytes, set[int]]()
+    for view in views:
+        offsets, _, keys, _, _ = batch.decode(view)[1]
+        for key, offset in zip(keys, offsets, strict=True):
+            if key is not None and offset not in kept:
+                dropped.setdefault(key, set()).add(offset)
+    for key, some in dropped.items():
+        _remove(transaction, row_key(log_id, key), some)
+
+
+def _remove(transaction: lmdb.Transaction, row: bytes, offsets: Collection[int]) -> None:
+    """Remove entries of one key. Its row in `KEYS` stays as long as it has any."""
+    changes: list[tuple[bytes, bytes | None]] = []
+    last, prefix = max(offsets), _history_prefix(row)
+    for key, value in _rows_from(transaction, row, min(offsets)):
+        changes.append((key, _kept(value, lambda offset: offset not in offsets) or None))
+        if last_offset(value) >= last:
+            break
+    index.put_rows(transaction, changes)
+    if (row, None) in changes:
+        for key, value in _history_before(transaction, prefix, index.OFFSET_MAX):
+            index.put_rows(transaction, [(key, None), (row, value)])
+            return
+
+
+# Reading
+
+
+def has_rows(transaction: lmdb.Transaction, log_id: int) -> bool:
+    """Return whether the index has any key of a log."""
+    return any(index.next_log(transaction, table, log_id) == log_id for table in TABLES)
 
 
 def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
@@ -83,8 +181,64 @@ def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
     row = index.get(transaction, row_key(log_id, key))
     if row is None:
         return NO_RECORD
-    offset: int = ROW.unpack(row)[0]
+    offset = last_entry(row)
     return offset if offset >= index.log_bounds(transaction, log_id)[0] else NO_RECORD
+
+
+def _rows_from(transaction: lmdb.Transaction, row: bytes, start: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of a key, oldest first, from the one that may have the offset `start`."""
+    if (value := index.get(transaction, row)) is not None:
+        prefix = _history_prefix(row)
+        yield from index.rows(transaction, prefix, prefix + start.to_bytes(8))
+        yield row, value
+
+
+def _history_before(transaction: lmdb.Transaction, prefix: bytes, end: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield a key's rows in `HISTORY` that may have offsets before `end`, newest first."""
+    cursor = transaction.cursor()
+    if cursor.set_range(prefix + end.to_bytes(8)):
+        if bytes(cursor.key()).startswith(prefix):
+            yield bytes(cursor.key()), bytes(cursor.value())
+        is_found = cursor.prev()
+    else:
+        is_found = cursor.last()
+    rows = ((bytes(key), bytes(value)) for key, value in cursor.iterprev()) if is_found else ()
+    yield from takewhile(lambda one: one[0].startswith(prefix), rows)
+
+
+def offsets(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> Iterator[int]:
+    """Yield the offsets of a key's records with start <= offset < end, given the key of its row."""
+    for _, value in _rows_from(transaction, row, start):
+        some = _offsets(value)
+        yield from some if start <= some[0] and some[-1] < end else [one for one in some if start <= one < end]
+        if some[-1] >= end:
+            return
+
+
+def offsets_backward(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> Iterator[int]:
+    """Yield the same offsets as `offsets`, newest first."""
+    if (last := index.get(transaction, row)) is not None:
+        for _, value in chain([(row, last)], _history_before(transaction, _history_prefix(row), end)):
+            some = _offsets(value)
+            yield from [one for one in reversed(some) if start <= one < end]
+            if some[0] <= start:
+                return
+
+
+def entries(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> bytes:
+    """Return the entries that belong to `offsets`, however they are divided into rows."""
+    return b"".join(_kept(value, range(start, end).__contains__) for _, value in _rows_from(transaction, row, start))
+
+
+def _read(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
+    """Return the bytes of a batch. An unreadable batch has no entries: reads and `check` report it."""
+    try:
+        return frame.batch_of(journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
+    except CorruptRecordError:
+        return None
+
+
+# Building
 
 
 class KeyIndexBuilder:
@@ -109,43 +263,51 @@ class KeyIndexBuilder:
         self._next = dict(starts)
         self._partition = 0
 
-    def step(self, target: index.Index) -> bool:
+    def step(self, target: index.Index, seconds: float = WRITE_SECONDS) -> bool:
         """Index the next batches, in one transaction; return False after the last log."""
-        self._partition, reached = target.write(self._take, self._partition, WRITE_SECONDS)
+        self._partition, reached = target.write(self._take, self._partition, seconds, self._next)
         self._next.update(reached)
         return self._partition < len(self._log_ids)
 
     def finish(self, transaction: lmdb.Transaction) -> None:
         """Index all that is left, and what was appended since. May be called again, in another transaction."""
-        self._take(transaction, 0, None)
+        partition, reached = 0, dict(self._next)
+        while partition < len(self._log_ids):
+            partition, more = self._take(transaction, partition, DERIVE_SECONDS, reached)
+            reached |= more
 
-    def _take(self, transaction: lmdb.Transaction, first: int, timeout: float | None) -> tuple[int, dict[int, int]]:
+    def _take(
+        self, transaction: lmdb.Transaction, first: int, timeout: float, starts: Mapping[int, int]
+    ) -> tuple[int, dict[int, int]]:
         """Index batches from partition `first` on; return the partition to continue with, and the offsets reached."""
         deadline = Deadline(timeout)
         reached: dict[int, int] = {}
         for partition in range(first, len(self._log_ids)):
             log_id = self._log_ids[partition]
-            start = max(self._next.get(log_id, 0), index.log_bounds(transaction, log_id)[0])
-            while (row := index.batch_at(transaction, log_id, start)) is not None:
-                for key, value in self._rows(partition, log_id, row).items():
-                    transaction.put(key, value)
-                reached[log_id] = start = row.last_offset + 1
+            start, found = max(starts.get(log_id, 0), index.log_bounds(transaction, log_id)[0]), list[Columns]()
+            for row in index.batches(transaction, log_id, start):
+                found += self._records(partition, log_id, row, start)
+                reached[log_id] = row.last_offset + 1
                 self._on_progress()
                 if deadline.passed():
-                    return partition, reached
+                    break
+            add(transaction, _entries(log_id, found))
+            if log_id in reached and deadline.passed():
+                return partition, reached
         return len(self._log_ids), reached
 
-    def _rows(self, partition: int, log_id: int, row: BatchRow) -> dict[bytes, bytes]:
-        """Return the rows of a batch. An unreadable batch has none: reads and `check` report it."""
+    def _records(self, partition: int, log_id: int, row: BatchRow, start: int) -> list[Columns]:
+        """Return the records of a batch from an offset on: it may have been merged with indexed ones."""
         with contextlib.suppress(CorruptRecordError):
-            data = self._journal.read(row.position, frame.HEADER_SIZE + row.length)
-            view = frame.batch_of(data, row.position, log_id)
-            if view is not None:
+            if (view := _read(self._journal, log_id, row)) is not None:
                 envelope, columns = batch.decode(view)
+                _refuse_transactions(envelope.attributes)
                 if self._partition_of is not None:
                     self._refuse_misplaced(partition, columns.keys, self._partition_of)
-                return _rows(log_id, envelope, columns)
-        return {}
+                if envelope.base_offset < start:
+                    columns = pick(columns, [at for at, offset in enumerate(columns.offsets) if offset >= start])
+                return [columns._replace(values=[value and b"" for value in columns.values], headers=())]
+        return []
 
     def _refuse_misplaced(
         self, partition: int, keys: Sequence[bytes | None], partition_of: Callable[[bytes], int]
@@ -172,23 +334,25 @@ def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> 
     target.write(_delete_others, starts)
     with target.reading, target.snapshot() as transaction:
         builder = KeyIndexBuilder(journal, sorted(log_ids(transaction)), starts=starts)
-    while builder.step(target):
+    while builder.step(target, DERIVE_SECONDS):
         pass
 
 
 def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None:
     """Delete the rows of all logs but these."""
-    log_id = index.next_log(transaction, index.KEYS, 0)
-    while log_id is not None:
-        if log_id not in kept:
-            delete_log_rows(transaction, log_id)
-        log_id = index.next_log(transaction, index.KEYS, log_id + 1)
+    for table in TABLES:
+        log_id = index.next_log(transaction, table, 0)
+        while log_id is not None:
+            if log_id not in kept:
+                delete_log_rows(transaction, log_id)
+            log_id = index.next_log(transaction, table, log_id + 1)
 
 
 def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = bool) -> None:
     """Delete all rows of a log."""
-    log, cursor = row_key(log_id, b""), transaction.cursor()
-    cursor.set_range(log)
-    while bytes(cursor.key()).startswith(log):
-        cursor.delete()
-        on_progress()
+    for table in TABLES:
+        log, cursor = _pack_log(table[0], log_id), transaction.cursor()
+        cursor.set_range(log)
+        while bytes(cursor.key()).startswith(log):
+            cursor.delete()
+            on_progress()

@@ -3,7 +3,7 @@
     table        key after the first byte               value
     14 changed   log id (4)                             nothing: the log has grown, was trimmed, or its topic changed
     15 totals    log id (4)                             msgpack: `LogTotals`
-    16 due       time (8), log id (4)                   nothing: when retention or compaction has work in the log
+    16 due       time (8), log id (4)                   nothing: when the cleaner has work in the log
     17 shares    segment (4), log id (4), is copy (1)   bytes of the log's frames there (8), and a lower bound of their
                                                         last offsets (8)
     18 live      segment (4)                            the sum of its shares, without those of internal logs (8)
@@ -37,7 +37,7 @@ from kafkalite.storage.journal.segment import NUMBER_SHIFT
 
 TABLES: Final = tuple(bytes((number,)) for number in range(14, 20))
 CHANGED, TOTALS, DUE, SHARES, LIVE, MEMOS = TABLES
-LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.LOGS, index.CLEAN)
+LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, index.LOGS, index.CLEAN)
 """The other tables whose rows belong to a log. Its id is the first field of the key."""
 SETTLED: Final = MEMOS + b"space"
 """The state of the journal in which no segment was left to free. A copy deletes it."""
@@ -69,6 +69,10 @@ class LogTotals(NamedTuple):
     """An end offset of the log, and a time by which it was reached: a clock for idle producers."""
     state: Sequence[int] = (0, 0)
     """For an internal log, the size of its state, and the end offset at which to measure it again."""
+    merged: int = 0
+    """The offset up to which small batches are merged."""
+    small: int = 0
+    """How many small batches were counted since the last merging."""
 
 
 def key_of(table: bytes, number: int) -> bytes:

@@ -64,8 +64,8 @@ class StaleRows:
         """Return the part of a row's value that has an effect; None if it has none."""
         log_id = int.from_bytes(key[1:5], "big")
         if key[:1] == index.KEYS:
-            (offset,) = key_index.ROW.unpack(value)
-            return value if log_id in self._with_key_index and offset >= self.starts.get(log_id, 0) else None
+            is_live = log_id in self._with_key_index and key_index.last_offset(value) >= self.starts.get(log_id, 0)
+            return value if is_live else None
         if key[:1] not in LOG_TABLES:
             return value
         if self.is_deleted(log_id):

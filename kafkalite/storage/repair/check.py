@@ -362,8 +362,7 @@ class _Comparison:
                 _locate(place, end, self._report)
             return
         self._compare(index.BATCHES, self._batches(end))
-        key_index.derive(self._derived, self._journal, {})
-        self._compare(index.KEYS, self._keys())
+        self._compare_keys()
         if self._report.ok:
             self._check_ledger(end)
 
@@ -403,22 +402,29 @@ class _Comparison:
             if not end.position <= position < tail:
                 yield key, value
 
-    def _keys(self) -> Iterator[Row]:
-        """Yield the rows of keys. For a key that was updated during the check, the expected row is used."""
-        ends = self._reading.ends
-        with self._derived.begin() as derived:
-            for key, value, _ in self._rows(index.KEYS):
-                is_newer = key_index.offset_of(value) >= ends.get(int.from_bytes(key[1:5], "big"), 0)
-                row = index.get(derived, key) if is_newer else value
-                if row is not None:
-                    yield key, row
+    def _histories(self, environment: Index, starts: Mapping[int, int]) -> Iterator[Row]:
+        """Yield each key with all its entries, without those of records that were appended during the check."""
+        for key, _, _ in self._rows(index.KEYS, environment):
+            log_id = int.from_bytes(key[1:5], "big")
+            with environment.reading, environment.snapshot() as transaction:
+                found = key_index.entries(transaction, key, starts.get(log_id, 0), self._reading.ends.get(log_id, 0))
+            if found:
+                yield key, found
 
-    def _rows(self, table: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+    def _compare_keys(self) -> None:
+        key_index.derive(self._derived, self._journal, {})
+        with self._derived.begin() as derived:
+            removed = StaleRows(derived)
+        actual, expected = (self._histories(one, removed.starts) for one in (self._environment, self._derived))
+        differences = _differences("keys", _effective(actual, removed), expected, self._report)
+        self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
+
+    def _rows(self, table: bytes, environment: Index | None = None) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield the rows of a large table, each with the journal's tail at that moment, read in short snapshots."""
-        start = table
+        start, environment = table, environment or self._environment
         while True:
-            with self._environment.reading, self._environment.snapshot() as transaction:
-                tail = index.read_positions(transaction).tail
+            with environment.reading, environment.snapshot() as transaction:
+                tail = index.read_positions(transaction).tail if environment is self._environment else 0
                 rows = list(islice(index.rows(transaction, table, start), ROWS_PER_SNAPSHOT))
             for key, value in rows:
                 yield key, value, tail

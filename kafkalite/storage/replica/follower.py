@@ -20,12 +20,13 @@ import lmdb
 import msgpack
 
 from kafkalite.errors import CorruptRecordError
+from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
@@ -230,6 +231,8 @@ class FollowerJournal:
             self._parts.popleft()
         self.published = parts[-1].end
         self._engine.wakeup.notify({part.frame.log_id for part in parts if part.frame and part.frame.length})
+        if self._engine.committer.wants_checkpoint:
+            self._engine.checkpoint_later()
         if spare is None and segment.byte_of(self.published.position) > self._size >> 1:
             self._engine.prepare_later()
 
@@ -238,12 +241,14 @@ class FollowerJournal:
 
         def write(transaction: lmdb.Transaction) -> int:
             now = index.read_positions(transaction)
+            check_at = checkpoint.next_check(now.batches)
             for part in parts:
                 now = self._add_part(transaction, part, now)
                 self._on_progress()
             (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
             now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
             index.write_positions(transaction, now)
+            self._engine.committer.wants_checkpoint |= now.batches >= check_at
             disk.step("index commit")
             return transaction.id()
 
@@ -263,6 +268,8 @@ class FollowerJournal:
         batch = parse(found.batch)
         if found.flags & frame.RELOCATED:
             copy = BatchRow(batch.last_offset, found.position, found.length, batch.max_timestamp, is_copy=True)
+            whole = envelope.sealed(batch, found.batch)
+            key_index.remove_dropped(transaction, self._journal, found.log_id, whole, batch.base_offset)
             ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
             return now
         self._add_batch(transaction, found, batch, now.catalog)
@@ -285,7 +292,7 @@ class FollowerJournal:
         if log_id < FIRST_USER_LOG:
             rows += internal_logs.rows(log_id, found.batch)
         elif self._has_key_index(transaction, log_id, catalog):
-            rows += key_index.rows(log_id, found.batch).items()
+            key_index.add(transaction, key_index.entries_of(log_id, envelope.sealed(batch, found.batch), end))
         if log_id == CATALOG_LOG:
             ledger.mark_affected(transaction, rows)
             self._build_key_indexes(transaction, rows)

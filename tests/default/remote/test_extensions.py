@@ -14,7 +14,7 @@ import trustme
 import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Admin, Commit, GroupOffsets, MemberOffsets, RemoteAccess, Source, Topics
+from kafkalite.backend import Admin, Commit, GroupOffsets, KeyRange, MemberOffsets, RemoteAccess, Source, Topics
 from kafkalite.common.operation import Append, Expectation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
@@ -305,13 +305,15 @@ def test_lookup_returns_what_the_store_does(
     local.append_many([b"1", b"2", b"3", None], keys=[b"a", b"a", b"b", b"b"], headers=[{"h": b"v"}] * 4)
     source = Source(topic, resolve(None), resolve(None))
     for key in (b"a", b"b", b"c"):
-        found = extensions.get(connection, source, key, lambda key: KeyPartitions(topic.partition_count)[key])
+        wanted = KeyRange(key, lambda key: KeyPartitions(topic.partition_count)[key])
+        found = extensions.history(connection, source, wanted._replace(last=1)).latest()
         assert (found and ("t", found.partition, *(column[0] for column in found.columns))) == local.get(key)
         offsets = [record.offset + 1 for record in local.read(key=key)]
-        assert extensions.key_end_offset(connection, topic, KeyPartitions(3)[key], key) == max(offsets, default=None)
+        page = extensions.history(connection, source, wanted)
+        assert [offset + 1 for some in page.records for offset in some.columns.offsets] == offsets
     local.alter(key_index=False)
     with pytest.raises(TopicSettingsError):
-        extensions.get(connection, source, b"a", lambda _: 0)
+        extensions.history(connection, source, KeyRange(b"a", lambda _: 0))
 
 
 def test_administration_matches_the_store(store: kafkalite.Store, connection: ClusterConnection) -> None:
@@ -356,6 +358,7 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Topics.alter, (topic, {}, 2)),
         (Topics.delete, ("missing",)),
         (Topics.delete_records, (topic, {0: 0})),
+        (Topics.delete_key, (topic, b"k")),
         (Topics.scheduled, (topic, b"")),
         (Topics.scheduled_count, (topic,)),
         (Admin.groups, (["g"],)),

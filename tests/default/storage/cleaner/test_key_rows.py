@@ -128,6 +128,6 @@ def test_check_detects_a_wrong_row(path: Path, key: bytes) -> None:
         topic.append_many([b"1", b"2"], keys=[b"a", b"a"])
         assert store.check().ok
         with engine_of(store).index.begin(write=True) as transaction:
-            transaction.put(key_index.row_key(topic._state.log_ids[0], key), key_index.ROW.pack(0))
+            transaction.put(key_index.row_key(topic._state.log_ids[0], key), key_index.ENTRY.pack(0))
         (problem,) = store.check().problems
         assert problem.startswith("index, keys: the row")

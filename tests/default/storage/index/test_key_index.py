@@ -8,7 +8,7 @@ from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, key_index
+from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.key_index import MAX_KEY_BYTES, row_key
 from tests.default.storage.kit import LOG
 
@@ -54,4 +54,5 @@ def test_table_prefixes_are_unique() -> None:
     tables = [
         value for name, value in vars(index).items() if type(value) is bytes and len(value) == 1 and name != "COPY"
     ]
-    assert sorted(tables) == [bytes([number]) for number in range(1, 14)]
+    assert sorted(tables) == [bytes([number]) for number in (*range(1, 14), 20)]
+    assert not set(tables) & set(ledger.TABLES)

@@ -1,0 +1,119 @@
+"""Deleting a key: one commit replaces each batch that has the key by a copy without its records.
+
+The same commit deletes the key's scheduled records, and appends a tombstone to a compacted topic. The key index follows
+the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
+
+The copies are made before WRITE is acquired. Records that the key gets meanwhile are included under WRITE. Only a
+published batch may be copied, so an unpublished one makes the commit empty, and it is tried again after a flush.
+"""
+
+from collections.abc import Sequence
+
+from kafkalite.common.operation import Append
+from kafkalite.common.scheduled import Scheduled
+from kafkalite.common.topic_state import TopicState, require_key_index
+from kafkalite.errors import RecordTooLargeError, StoreBusyError
+from kafkalite.formats.records import batch, compression, native
+from kafkalite.formats.records.envelope import DELETE_HORIZON, LOG_APPEND_TIME
+from kafkalite.storage import delayed
+from kafkalite.storage.cleaner import merging, published
+from kafkalite.storage.cleaner.compaction import COPY_BYTES, RetainedBatch, compacted, size_of
+from kafkalite.storage.commit import Copy, Relocation
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import CleanerLock
+
+Found = list[tuple[int, Sequence[tuple[BatchRow, list[int]]], set[int]]]
+"""For each log that has the key: its id, the batches with the key's offsets, and the last batches of its producers."""
+
+
+def delete_key(engine: Engine, topic: TopicState, key: bytes) -> int:
+    """Delete all records of a key, in all partitions; return their number."""
+    deadline, deletion = Deadline(DEFAULT_TIMEOUT), _Deletion(engine, topic, key)
+    with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
+        while True:
+            found = engine.read(deletion.find)
+            engine.flush()
+            deletion.add(found)
+            engine.commit(Relocation(deletion.committed, also=deletion.decide))
+            if deletion.count is not None:
+                return deletion.count
+            if deadline.passed():
+                raise StoreBusyError(
+                    f"key {key!r} of topic {topic.name!r} kept getting new records, and nothing was deleted: stop "
+                    "writing to it, then try again"
+                )
+
+
+class _Deletion:
+    def __init__(self, engine: Engine, topic: TopicState, key: bytes) -> None:
+        self._engine = engine
+        self._topic = topic
+        self._key = key
+        self._max_bytes = engine.settings()["max_commit_bytes"]
+        self._copies: list[Copy] = []
+        self._size = 0
+        self._offsets: dict[int, list[int]] = {}
+        """By log, the offsets of the records that the copies lack."""
+        self.committed: list[Copy] = []
+        self.count: int | None = None
+        """How many records the commit deletes; None if it has to be tried again."""
+
+    def find(self, snapshot: Snapshot) -> Found:
+        """Return the key's batches that have no copy yet."""
+        snapshot.refresh(self._topic)
+        require_key_index(self._topic)
+        found: Found = []
+        for log_id in self._topic.log_ids:
+            start = max(snapshot.log_start_offset(log_id), self._offsets.get(log_id, [-1])[-1] + 1)
+            if batches := snapshot.batches_at(log_id, snapshot.key_history(log_id, self._key, start, index.OFFSET_MAX)):
+                found.append((log_id, batches, index.remembered_batches(snapshot.lmdb_transaction, log_id)))
+        return found
+
+    def add(self, found: Found) -> None:
+        """Make the copies of published batches."""
+        max_bytes = merging.max_bytes(self._topic) or min(COPY_BYTES, self._topic.settings["max_message_bytes"])
+        for log_id, batches, remembered in found:
+            for copy in compacted(log_id, (self._rest(log_id, row, remembered) for row, _ in batches), max_bytes):
+                self._copies.append(copy)
+                self._size += copy.batch.size
+                if self._size > self._max_bytes:
+                    raise RecordTooLargeError(
+                        f"deleting key {self._key!r} of topic {self._topic.name!r} rewrites more than the store's "
+                        f"max_commit_bytes={self._max_bytes}, and nothing was deleted: increase that with store.alter()"
+                    )
+            self._offsets.setdefault(log_id, []).extend(one for _, offsets in batches for one in offsets)
+
+    def _rest(self, log_id: int, row: BatchRow, remembered: set[int]) -> RetainedBatch:
+        envelope, columns = batch.decode(published.read(self._engine, log_id, row))
+        left = native.pick(columns, [at for at, key in enumerate(columns.keys) if key != self._key])
+        horizon_ms = envelope.base_timestamp if envelope.attributes & DELETE_HORIZON and None in left.values else None
+        return RetainedBatch(row, envelope, left, True, horizon_ms, envelope.base_offset in remembered, size_of(left))
+
+    def decide(self, snapshot: Snapshot) -> list[Append]:
+        """Complete the copies, and return the other appends of the commit. Under WRITE."""
+        found, topic, key = self.find(snapshot), self._topic, self._key
+        self.committed[:], self.count = [], None
+        if not all(snapshot.is_published(batches[-1][0]) for _, batches, _ in found):
+            return []
+        self.add(found)
+        scheduled = [
+            (row, None)
+            for row, value in snapshot.states(DELAYED_LOG, delayed.queue_of(topic))
+            if key in value and Scheduled.decode(value).key == key
+        ]
+        appends = delayed.appends_of(scheduled)
+        if topic.is_compacted:
+            attributes = LOG_APPEND_TIME if topic.settings["message_timestamp_type"] == "LogAppendTime" else 0
+            tombstone = native.encode_one(None, key, clock.now_ms(), None, attributes, compression.NONE)
+            appends += [Append(log_id, tombstone, topic) for log_id in self._offsets]
+        self.committed[:], self.count = self._copies, len(scheduled)
+        for log_id, offsets in self._offsets.items():
+            start = snapshot.log_start_offset(log_id)
+            self.count += sum(offset >= start for offset in offsets)
+        return appends
