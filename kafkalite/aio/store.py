@@ -629,7 +629,7 @@ class Store:
         return await self._maintain(progress, lambda report: self._sync.backup(path, progress=report))
 
     async def compact(self, *, progress: Progress | None = None) -> CompactReport:
-        """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
+        """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
 
         Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
 

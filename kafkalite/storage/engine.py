@@ -404,7 +404,7 @@ class Engine:
         """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
-            self.checkpoint_later()
+            self._check_checkpoint()
         except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
             if isinstance(error, StoreFullError):
@@ -418,16 +418,21 @@ class Engine:
         self._prepare_is_due = False
 
     def checkpoint_later(self) -> None:
-        """Have the checkpoint's thread take one, if it is due."""
+        """Have a checkpoint taken in the background, if one is due."""
         self.committer.wants_checkpoint = False
-        if self.committer.settings["durability"] != "none":
-            self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+        background.after(0, self._task(Engine._check_checkpoint))
+
+    def _check_checkpoint(self) -> None:
+        with contextlib.suppress(KafkaliteError, OSError):
+            is_wanted = self.settings()["durability"] != "none" and is_free_within(self._taking_checkpoint, 0)
+            if is_wanted and checkpoint.is_due(self.index, self.current_location()):
+                self._checkpoints.after(0, self._task(Engine._take_checkpoint))
 
     def _take_checkpoint(self) -> None:
         """Copy the index for a later recovery; a failure is retried at the next check."""
         try:
             with self._taking_checkpoint:
-                if self.is_open and checkpoint.is_due(self.index, self.current_location()):
+                if self.is_open:
                     batches = checkpoint.take(
                         self.index,
                         self.current_location(),

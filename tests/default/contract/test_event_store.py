@@ -2,12 +2,13 @@
 
 import threading
 from functools import partial
+from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import GroupMetadata, OffsetConflictError, TopicPartition
-from kafkalite.errors import ConfigError, FencedMemberError, TopicSettingsError, UnsupportedError
+from kafkalite.errors import ConfigError, FencedMemberError, OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from tests.default.contract.kit import CLUSTERS, contents, only, over
 from tests.kit.awaiting import started
 from tests.kit.table import check_each
@@ -198,3 +199,105 @@ def test_kafka_refuses_a_precondition_without_records(store: kafkalite.Store) ->
         for send in (topic.append_many, partial(transaction.send_many, topic)):
             with pytest.raises(UnsupportedError):
                 send([], expected_end_offset=0)
+
+
+def interleaved(store: kafkalite.Store, count: int, **settings: Any) -> kafkalite.Topic[bytes, bytes | None]:
+    """A topic in which three keys take turns. Some records have headers, or no value."""
+    topic: kafkalite.Topic[bytes, bytes | None] = store.topic("t", **settings)
+    numbers = range(count)
+    topic.append_many(
+        [None if number % 17 == 5 else b"%d" % number for number in numbers],
+        keys=[(b"a", b"b", b"c" * 300)[number % 3] for number in numbers],
+        headers=[{"n": b"%d" % number} if number % 7 == 0 else {} for number in numbers],
+        timestamps_ms=[1_700_000_000_000 - number for number in numbers],
+    )
+    return topic
+
+
+@needs_kafkalite
+def test_a_key_is_read_between_any_positions(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 1800, key_index=True)
+    topic.delete_records({0: 40})
+    everything = list(topic.read())
+    for key in (b"a", b"c" * 300, b"missing"):
+        history = [record for record in everything if record.key == key]
+        assert list(topic.read(key=key)) == history
+        for start, until in ((40, 41), (41, 1700), (1799, 1800), (1800, 1800), (900, 10**6), (900, 800)):
+            expected = [record for record in history if start <= record.offset < until]
+            assert list(topic.read(key=key, start=start, until=until)) == expected
+        for count in (0, 1, 33, 550, 10**30):
+            assert list(topic.tail(count, key=key)) == history[max(0, len(history) - count) :]
+    with pytest.raises(OffsetOutOfRangeError):
+        topic.read(key=b"a", start=39).__next__()
+
+
+def test_the_tail_of_a_key_needs_no_index(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 200, partitions=2)
+    history = [record for record in topic.read() if record.key == b"a"]
+    assert list(topic.tail(30, key=b"a")) == history[-30:]
+    assert list(topic.tail(300, key=b"a")) == history
+
+
+@needs_kafkalite
+def test_a_read_of_a_key_ends_where_it_was_called_or_follows(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 6, key_index=True)
+    bounded, following = topic.read(key=b"a"), topic.read(key=b"a", until=None, timeout=30)
+    assert [next(following).offset for _ in range(2)] == [0, 3]
+    topic.append_many([b"6", b"7"], keys=[b"b", b"a"])
+    assert next(following).offset == 7
+    assert [record.offset for record in bounded] == [0, 3]
+
+
+@needs_kafkalite
+def test_a_key_is_read_after_another_handle_changed_the_index(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 6, key_index=True)
+    for is_indexed in (False, True):
+        store.topic("t").alter(key_index=is_indexed)
+        assert [record.offset for record in topic.read(key=b"a")] == [0, 3]
+        assert [record.offset for record in topic.tail(1, key=b"a")] == [3]
+
+
+@needs_kafkalite
+def test_a_deleted_key_is_new(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 200, key_index=True, partitions=2)
+    elsewhere = 1 - next(topic.read(key=b"b")).partition
+    topic.append(b"in the other partition", key=b"b", partition=elsewhere)
+    for key in (b"a", b"b"):
+        topic.append(b"b", key=key, delay=3600)
+    before, ends = sorted(topic.read()), topic.end_offsets()
+    assert topic.delete_key(b"b") == 67 + 2
+    assert sorted(topic.read()) == [record for record in before if record.key != b"b"]
+    assert [record.key for record in topic.scheduled()] == [b"a"]
+    assert (topic.get(b"b"), topic.get(b"b", partition=elsewhere), list(topic.read(key=b"b"))) == (None, None, [])
+    assert (topic.delete_key(b"b"), topic.end_offsets()) == (0, ends)
+    topic.append(b"again", key=b"b", expected_key_offset=-1)
+    assert [record.value for record in topic.read(key=b"b")] == [b"again"]
+
+
+@needs_kafkalite
+def test_a_compacted_topic_gets_a_tombstone_for_a_deleted_key(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 5, key_index=True, cleanup_policy="compact")
+    assert topic.delete_key(b"a") == 2
+    assert [(record.offset, record.value) for record in topic.read(key=b"a")] == [(5, None)]
+    assert [record.offset for record in topic.items()] == [2, 4]
+
+
+@needs_kafkalite
+def test_groups_pass_a_deleted_key_at_the_end(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key_index=True)
+    for key in (b"gone", b"kept", b"gone", b"gone"):
+        topic.append(b"value", key=key)
+    topic.delete_key(b"gone")
+    with store.consumer_group("readers", [topic]) as group:
+        assert [record.offset for record in group.records(until="end")] == [1]
+        assert set(group.lag().values()) == {0}
+    with store.share_group("workers", [topic]) as queue:
+        assert [record.offset for record in queue.records(until="end")] == [1]
+        assert set(queue.lag().values()) == {0}
+
+
+def test_deleting_a_key_needs_the_index(store: kafkalite.Store) -> None:
+    topic = interleaved(store, 3)
+    with pytest.raises((TopicSettingsError, UnsupportedError), match=r"key_index|delete_key"):
+        topic.delete_key(b"a")
+    assert len(list(topic.read())) == 3

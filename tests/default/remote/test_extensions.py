@@ -493,7 +493,7 @@ def test_each_method_needs_its_permission(
             with pytest.raises(StorePermissionError):
                 extensions.call(connection, method, *arguments)
     with pytest.raises(StorePermissionError):
-        extensions.key_end_offset(connection, topic, 0, b"k")
+        extensions.history(connection, Source(topic, resolve(None), resolve(None)), KeyRange(b"k", lambda _: 0))
     store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
     extensions.call(connection, Admin.clear_acls)
     assert store.admin.acls() == []

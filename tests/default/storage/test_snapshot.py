@@ -32,7 +32,7 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
         assert (snapshot.log_start_offset(log_id), snapshot.high_watermark(log_id)) == (1, 4)
         assert [row.last_offset for row in snapshot.batches(log_id, 2)] == [2, 3]
         assert [snapshot.key_offset(log_id, key) for key in (b"a", b"b", b"c")] == [2, -1, -1]
-        assert [snapshot.key_end_offset(log_id, key) for key in (b"a", b"c")] == [3, None]
+        assert [list(snapshot.key_history(log_id, key, 1, 4)) for key in (b"a", b"b", b"c")] == [[2], [1, 3], []]
 
     engine_of(store).read(check)
 

@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Operation
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
@@ -30,12 +31,15 @@ class History:
         self.starts = {"kept": 0, "cut": 0, "keyed": 0}
         self.sequences = {7: 0, 8: 0}
         self.store = kafkalite.connect(path)
-        self.store.topic("keyed", cleanup_policy="compact", delete_retention_ms=self.draw.choice((0, 10**9)))
-        self.store.topic("kept")
-        self.store.topic("cut")
+        self.store.topic(
+            "keyed", cleanup_policy="compact", delete_retention_ms=self.draw.choice((0, 10**9)), key_index=True
+        )
+        self.store.topic("kept", key_index=True)
+        self.store.topic("cut", key_index=True)
+        self.deleted: dict[str, set[int]] = {"kept": set(), "cut": set(), "keyed": set()}
         self.steps: list[Callable[[], None]] = [
             self.append, self.append, self.append, self.append_many, self.produce, self.clean, self.trim,
-            self.reopen, self.kill, self.rebuild, self.replace_topic,
+            self.reopen, self.kill, self.rebuild, self.replace_topic, self.delete_key, self.append_singly,
         ]  # fmt: skip
 
     def record(self) -> tuple[bytes | None, bytes | None]:
@@ -54,16 +58,28 @@ class History:
         keys, values = zip(*some, strict=True)
         self.added(name, self.store.topic(name).append_many(values, keys=keys)[0].start, some)
 
+    def append_singly(self) -> None:
+        name = self.draw.choice(list(self.written))
+        for key in self.draw.choices([b"0", b"1"], k=self.draw.randrange(60)):
+            self.added(name, self.store.topic(name).append(b"small", key=key).offset, [(key, b"small")])
+
+    def delete_key(self) -> None:
+        name, (key, _) = self.draw.choice(list(self.written)), self.record()
+        topic = self.store.topic(name)
+        count = sum(record.key == key for record in topic.read())
+        assert topic.delete_key(key) == count
+        self.deleted[name] |= {offset for offset, one, _ in self.written[name] if one == key}
+        if name == "keyed" and count:
+            self.added(name, len(self.written[name]), [(key, None)])
+
     def produce(self) -> None:
         """A producer on the wire, which repeats its last batch."""
         producer = self.draw.choice(list(self.sequences))
         name, (key, value) = "keyed", self.record()
-        log_id = engine_of(self.store).topic(name).log_ids[0]
+        state = engine_of(self.store).topic(name)
         fields = {"producer_id": producer, "producer_epoch": 0, "base_sequence": self.sequences[producer]}
-        offsets = [
-            engine_of(self.store).commit(append(value, log_id=log_id, keys=[key], **fields)).offsets[0]
-            for _ in range(2)
-        ]
+        sent = append(value, log_id=state.log_ids[0], keys=[key], **fields).appends[0]._replace(topic=state)
+        offsets = [engine_of(self.store).commit(Operation([sent])).offsets[0] for _ in range(2)]
         assert offsets[0] == offsets[1]
         self.sequences[producer] += 1
         self.added(name, offsets[0], [(key, value)])
@@ -96,8 +112,8 @@ class History:
     def replace_topic(self) -> None:
         if self.draw.random() < 0.2:
             self.store.delete_topic("cut")
-            self.store.topic("cut")
-            self.written["cut"], self.starts["cut"] = [], 0
+            self.store.topic("cut", key_index=True)
+            self.written["cut"], self.starts["cut"], self.deleted["cut"] = [], 0, set()
 
     def verify_store(self) -> None:
         report = self.store.check()
@@ -105,7 +121,12 @@ class History:
         for name, written in self.written.items():
             topic, start = self.store.topic(name), self.starts[name]
             found = [(record.offset, record.key, record.value) for record in topic.read()]
-            expected = [one for one in written if one[0] >= start]
+            expected = [one for one in written if one[0] >= start and one[0] not in self.deleted[name]]
+            for key in {key for _, key, _ in written}:
+                history = [record for record in topic.read() if record.key == key]
+                assert list(topic.read(key=key)) == history
+                assert list(topic.tail(40, key=key)) == history[-40:]
+                assert topic.get(key) == (history[-1] if history and history[-1].value is not None else None)
             ends = topic.end_offsets()
             assert ends == {0: len(written)}
             if name == "keyed":

@@ -98,9 +98,12 @@ def test_rows_without_effect_are_deleted(store: Store) -> None:
     for topic in (table, gone):
         topic.append_many([b"1", b"2", None, b"4"], keys=[b"a", b"b", b"c", b"d"])
     table.delete_records({0: 1})
-    assert rows(store) == 5
+    assert rows(store) == 7, "a tombstone is part of its key's history"
     store.delete_topic("gone")
-    assert rows(store) == 2
+    assert rows(store) == 3
+    table.delete_records({0: 3})
+    store.compact()
+    assert rows(store) == 1
     table.alter(key_index=False)
     update(engine_of(store))
     assert rows(store) == 0
