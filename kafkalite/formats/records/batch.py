@@ -36,7 +36,10 @@ def columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
 
 def records_at(batch: bytes | memoryview, offsets: Sequence[int]) -> tuple[Envelope, list[tuple[Any, ...]]]:
     """Return the header of a batch, and those of its records that have these offsets, with the fields of `Columns`."""
-    envelope, (present, timestamps_ms, keys, values, headers) = decode(batch)
+    envelope, payload = parse(batch), memoryview(batch)[HEADER_SIZE:]
+    if envelope.magic == MAGIC_NATIVE and envelope.count > envelope.last_offset_delta:
+        return envelope, native.records_at(envelope, payload, offsets)
+    present, timestamps_ms, keys, values, headers = columns(envelope, payload)
     return envelope, [
         (offset, timestamps_ms[at], keys[at], values[at], headers[at])
         for offset in offsets

@@ -23,7 +23,7 @@ import msgpack
 from kafkalite.config import MIB
 from kafkalite.errors import CorruptRecordError, SerializationError
 from kafkalite.formats.records import compression
-from kafkalite.formats.records.envelope import LOG_APPEND_TIME, Envelope, SealedBatch, seal, seal_one
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, Envelope, SealedBatch, seal, seal_one
 
 HeaderTuple = tuple[tuple[str, bytes | None], ...]
 NO_HEADERS: Final[HeaderTuple] = ()
@@ -151,6 +151,29 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
         _column(envelope, "values", values),
         (NO_HEADERS,) * count if headers is None else _headers(envelope, headers),
     )
+
+
+def records_at(envelope: Envelope, payload: memoryview, offsets: Sequence[int]) -> list[tuple[Any, ...]]:
+    """Return some records of a batch without gaps, with the fields of `Columns`. No other record is converted."""
+    base, _, _, _, _, attributes, _, base_ms, max_ms, *_ = envelope
+    try:
+        data = compression.decompress(attributes & CODEC_BITS, payload)
+        values, keys, deltas, headers, _ = msgpack.unpackb(data, use_list=False)
+        if attributes & LOG_APPEND_TIME:
+            base_ms, deltas = max_ms, None
+        return [
+            (
+                base + at,
+                base_ms + deltas[at] if deltas else base_ms,
+                keys[at],
+                values[at],
+                (headers and headers[at]) or (),
+            )
+            for offset in offsets
+            if (at := offset - base) >= 0
+        ]
+    except (ValueError, TypeError, IndexError, msgpack.exceptions.UnpackException) as error:
+        raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
 
 
 def _headers(envelope: Envelope, headers: Any) -> list[HeaderTuple]:
