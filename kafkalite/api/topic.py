@@ -473,14 +473,10 @@ class Topic(Generic[K, V]):
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, wait: Wait | None = None
     ) -> Reader:
-        if (
-            key is not None
-            and partition is None
-            and start == "earliest"
-            and until == "end"
-            and (found := self._history(key))
-        ):
-            return found
+        if key is not None and partition is None and until == "end":
+            first = start if type(start) is int and start >= 0 else None
+            if (first is not None or start == "earliest") and (found := self._history(key, first)):
+                return found
         source = self._source(partition, key, start, until)
         if source.only_key is None or not source.topic.settings["key_index"] or not source.ranges:
             return self._backend.reader([source], follow=until is None, wait=wait)
@@ -488,11 +484,11 @@ class Topic(Generic[K, V]):
         wanted = KeyRange(source.only_key, lambda _: number, None if start == "earliest" else first, end)
         return KeyReader(self._backend, source, wanted, follow=until is None, wait=wait)
 
-    def _history(self, key: K, last: int | None = None) -> Reader | None:
+    def _history(self, key: K, start: int | None, last: int | None = None) -> Reader | None:
         """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""
         self._handle.check_open()
         if self._state.settings["key_index"]:
-            wanted = KeyRange(self._encoder.raw_key(key), self._encoder.partition_of, last=last)
+            wanted = KeyRange(self._encoder.raw_key(key), self._encoder.partition_of, start, None, last)
             try:
                 return KeyReader(self._backend, self._topic_source(), wanted)
             except TopicSettingsError:  # the index was turned off
@@ -555,7 +551,7 @@ class Topic(Generic[K, V]):
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
             self._current_state()
-        if key is not None and (found := self._history(key, n)):
+        if key is not None and (found := self._history(key, None, n)):
             return found
         source = self._topic_source()._replace(only_key=None if key is None else self._encoder.raw_key(key))
         ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))

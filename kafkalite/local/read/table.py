@@ -69,16 +69,15 @@ def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool)
     require_key_index(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
-    first = snapshot.log_start_offset(log_id)
-    if start is not None and start < first:
+    first, high = next(snapshot.bounds((log_id,)))
+    if is_all and snapshot.positions.published < snapshot.positions.tail:
+        high = snapshot.log_end_offset(log_id)
+    start, end = first if start is None else start, high if end is None else min(end, high)
+    if not first <= start <= high:
         raise OffsetOutOfRangeError(
-            f"offset {start} of topic {topic.name!r}, partition {partition} was removed: the first one left is {first}"
+            f"offset {start} is outside of topic {topic.name!r}, partition {partition}, which has offsets {first} to "
+            f"{high}: start within them, or from 'earliest' or 'latest'"
         )
-    start, end = first if start is None else start, OFFSET_MAX if end is None else end
-    if not is_all:
-        end = min(end, snapshot.high_watermark(log_id))
-    elif end == OFFSET_MAX:
-        end = snapshot.log_end_offset(log_id)
     if last is None:
         offsets = list(islice(snapshot.key_history(log_id, key, start, end), PAGE_RECORDS + 1))
     else:

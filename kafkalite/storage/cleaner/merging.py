@@ -44,6 +44,8 @@ DUE_BATCHES: Final = 500
 """Merging is due when a log has this many new small batches."""
 NEWEST_OFFSETS: Final = 100
 MIN_LIFETIME_MS: Final = 3_600_000
+ROWS_PER_PAUSE: Final = 16
+PAUSE_SECONDS: Final = 0.001
 ROWS_PER_ROOM_CHECK: Final = 256
 ROWS_PER_COMMIT: Final = 128
 """A commit replaces about this many batches, so that it blocks appends for less than a millisecond."""
@@ -79,7 +81,7 @@ def merge(
     end, retention_ms = totals.end - (0 if force else NEWEST_OFFSETS), retention.limits(topic)[0]
     oldest_ms = 0 if force or retention_ms < 0 else clock.now_ms() - retention_ms + MIN_LIFETIME_MS
     rows = takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, totals.merged))
-    rests = ((row, _small_batch(engine, log_id, row, remembered, oldest_ms)) for row in rows)
+    rests = ((row, _small_batch(engine, log_id, row, remembered, oldest_ms)) for row in _yielding(engine, rows))
     merged, count, is_stopped, next_room_check = totals.merged, 0, False, 0
     for copies, reached in _commits(log_id, rests, max_bytes(topic), is_final=force):
         if copies:
@@ -101,6 +103,15 @@ def merge(
     if merged > totals.merged or totals.small:
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
     return count, is_stopped
+
+
+def _yielding(engine: Engine, rows: Iterator[BatchRow]) -> Iterator[BatchRow]:
+    """Yield rows, and pause while another thread commits: it would wait for the GIL after each of its system calls."""
+    write, flush = engine.locks.write, engine.locks.flush
+    for number, row in enumerate(rows):
+        if not number % ROWS_PER_PAUSE and (write.is_held or flush.is_held):
+            clock.sleep(PAUSE_SECONDS)
+        yield row
 
 
 def _small_batch(

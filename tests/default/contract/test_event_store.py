@@ -227,8 +227,10 @@ def test_a_key_is_read_between_any_positions(store: kafkalite.Store) -> None:
             assert list(topic.read(key=key, start=start, until=until)) == expected
         for count in (0, 1, 33, 550, 10**30):
             assert list(topic.tail(count, key=key)) == history[max(0, len(history) - count) :]
-    with pytest.raises(OffsetOutOfRangeError):
-        topic.read(key=b"a", start=39).__next__()
+        assert list(topic.read(key=key, start=1000)) == [record for record in history if record.offset >= 1000]
+    for start in (39, 1801):
+        with pytest.raises(OffsetOutOfRangeError):
+            next(topic.read(key=b"a", start=start))
 
 
 def test_the_tail_of_a_key_needs_no_index(store: kafkalite.Store) -> None:
