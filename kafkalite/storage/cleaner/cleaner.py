@@ -141,27 +141,32 @@ class Cleaner:
 
     def _start_merging(self) -> None:
         if not self._is_merging:
-            self._merge_some()
+            self._continue_merging()
 
-    def _merge_some(self) -> None:
-        """Merge for a while, then continue after a pause. At the end, free the space."""
+    def _continue_merging(self) -> None:
         engine, self._is_merging = self._engine(), False
         if engine is None or not engine.is_open or engine.is_following or self._is_closing:
             return
-        deadline = clock.Deadline(MERGE_SECONDS)
         with self._logged(engine):
-            logs = [(topic, log_id) for topic, due in _due_logs(engine) for log_id in due.values()]
-            if not (logs := [(topic, log_id) for topic, log_id in logs if _is_merge_due(engine, log_id, topic)]):
-                return
-            with self._locked(engine, MERGE_SECONDS):
-                for topic, log_id in logs:
-                    if merging.merge(engine, log_id, topic, stops=lambda: self._is_closing or deadline.passed())[1]:
-                        self._is_merging = True
-                        self._thread.after(MERGE_PAUSE, self._merge_some)
-                        break
-                else:
-                    self._free(engine)
-            engine.checkpoint_later()
+            try:
+                self._is_merging = self._merge_some(engine)
+            except StoreBusyError:
+                self._is_merging = True
+        if self._is_merging:
+            self._thread.after(MERGE_PAUSE, self._continue_merging)
+
+    def _merge_some(self, engine: Engine) -> bool:
+        """Merge for a while, and return whether there is more. At the end, free the space."""
+        due = [(topic, log_id) for topic, logs in _due_logs(engine) for log_id in logs.values()]
+        if not (due := [(topic, log_id) for topic, log_id in due if _is_merge_due(engine, log_id, topic)]):
+            return False
+        deadline = clock.Deadline(MERGE_SECONDS)
+        with self._locked(engine, 0):
+            merge = partial(merging.merge, engine, stops=lambda: self._is_closing or deadline.passed())
+            if not (has_more := any(merge(log_id, topic)[1] for topic, log_id in due)):
+                self._free(engine)
+        engine.checkpoint_later()
+        return has_more
 
     def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment."""

@@ -75,7 +75,7 @@ def merge(
     """
     with engine.reading, engine.snapshot() as transaction:
         totals = ledger.totals(transaction, log_id)
-        if totals.merged >= totals.end or not max_bytes(topic):
+        if totals.merged >= totals.end or not max_bytes(topic) or ledger.owner(transaction, log_id) is None:
             return 0, False
         remembered = index.remembered_batches(transaction, log_id)
     end, retention_ms = totals.end - (0 if force else NEWEST_OFFSETS), retention.limits(topic)[0]

@@ -29,7 +29,7 @@ from kafkalite.common.operation import NO_RECORD
 from kafkalite.errors import CorruptRecordError, TopicSettingsError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE, TRANSACTIONAL, SealedBatch, parse
-from kafkalite.formats.records.native import Columns, pick
+from kafkalite.formats.records.native import Columns
 from kafkalite.storage import catalog
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
@@ -286,26 +286,24 @@ class KeyIndexBuilder:
             log_id = self._log_ids[partition]
             start, found = max(starts.get(log_id, 0), index.log_bounds(transaction, log_id)[0]), list[Columns]()
             for row in index.batches(transaction, log_id, start):
-                found += self._records(partition, log_id, row, start)
+                found += self._records(partition, log_id, row)
                 reached[log_id] = row.last_offset + 1
                 self._on_progress()
                 if deadline.passed():
                     break
-            add(transaction, _entries(log_id, found))
+            add(transaction, _missing(transaction, _entries(log_id, found)))
             if log_id in reached and deadline.passed():
                 return partition, reached
         return len(self._log_ids), reached
 
-    def _records(self, partition: int, log_id: int, row: BatchRow, start: int) -> list[Columns]:
-        """Return the records of a batch from an offset on: it may have been merged with indexed ones."""
+    def _records(self, partition: int, log_id: int, row: BatchRow) -> list[Columns]:
+        """Return the records of a batch, with empty values."""
         with contextlib.suppress(CorruptRecordError):
             if (view := _read(self._journal, log_id, row)) is not None:
                 envelope, columns = batch.decode(view)
                 _refuse_transactions(envelope.attributes)
                 if self._partition_of is not None:
                     self._refuse_misplaced(partition, columns.keys, self._partition_of)
-                if envelope.base_offset < start:
-                    columns = pick(columns, [at for at, offset in enumerate(columns.offsets) if offset >= start])
                 return [columns._replace(values=[value and b"" for value in columns.values], headers=())]
         return []
 
@@ -319,6 +317,14 @@ class KeyIndexBuilder:
                     f"{partition_of(key)}: partitions were added, or a producer chose one explicitly. Use "
                     "kafkalite.repartition() to move each key to its partition"
                 )
+
+
+def _missing(transaction: lmdb.Transaction, entries: Entries) -> Entries:
+    """Omit the entries that the index has: a batch may have been merged with indexed ones, or be indexed twice."""
+    for row, new in entries.items():
+        if (old := index.get(transaction, row)) and (last := last_offset(old)) >= last_offset(new[:8]):
+            entries[row] = _kept(new, last.__lt__)
+    return entries
 
 
 def log_ids(transaction: lmdb.Transaction) -> set[int]:
