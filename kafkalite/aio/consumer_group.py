@@ -323,7 +323,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 
     def _next_run(self, left: float | None) -> Iterator[Record[Any, Any]] | None:
         try:
-            return self._group._sync._next_run(ends=self._ends(), timeout=left, requester=self)
+            return self._group._sync._next_run(self, self._ends(), left, self._limit)
         except StopIteration:
             return None
 

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kafkalite.aio.context import Context
 from kafkalite.aio.steps import CANCELLED
-from kafkalite.api.batches import RecordBatch, decode_batch, decode_records
+from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
@@ -160,7 +160,7 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     """
 
     def __init__(self, context: Context, begin: Callable[[], Reader], timeout: float | None = None) -> None:
-        self._feed = _feed(context, begin)
+        self._feed: _Feed[Reader] = _feed(context, lambda: SplittingReader(begin()))
         self._timeout = timeout
 
     async def __anext__(self) -> RecordBatch[K, V]:

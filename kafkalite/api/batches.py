@@ -5,7 +5,9 @@ so the only Python work for a record is to create it. The iterators can be used 
 continues after what could not be read.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, repeat
 from typing import Any, Final, Generic, Literal, TypeVar, overload
 
@@ -18,8 +20,11 @@ from kafkalite.system import lifecycle
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 _new: Final[Callable[..., Any]] = tuple.__new__
+PART_RECORDS: Final = 1000
+"""The size of the parts of a batch that is split. It limits what is copied for each further error."""
 
 TimestampType = Literal["create", "log_append"]
 
@@ -151,18 +156,49 @@ def _raw(topic: str, partition: int, columns: Columns, number: int) -> Record[An
     )
 
 
+class SplittingReader:
+    """A `Reader` that splits a batch at a record that cannot be deserialized, so that only this record is skipped."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+        self._parts: list[Fetched] = []
+        """What is left of the last batch. The next part is the last of the list."""
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        if not self._parts:
+            return self._reader.take(partial(self._split, decode, []), timeout)
+        return self._split(decode, self._parts[:-1], self._parts[-1])
+
+    def _split(self, decode: Callable[[Fetched], T], later: list[Fetched], fetched: Fetched) -> T:
+        try:
+            found = decode(fetched)
+        except DeserializationError as error:
+            offsets = fetched.columns.offsets
+            if error.record is None or len(offsets) == 1:  # without a record, the user's serde is not consistent
+                self._parts = later
+                raise
+            good = max(1, bisect_left(offsets, error.record.offset))
+            starts = reversed(range(good, len(offsets), PART_RECORDS))
+            later = later + [fetched.part(start, start + PART_RECORDS) for start in starts]
+        else:
+            self._parts = later
+            return found
+        return self._split(decode, later, fetched.part(0, good))
+
+
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     """The batches of a reader. It keeps `owner`, the store, from being collected while it is in use."""
 
     def __init__(self, reader: Reader, owner: Owner, timeout: float | None = None) -> None:
         self._take = reader.take
+        self._take_batch = SplittingReader(reader).take
         self._owner = owner
         self._timeout = timeout
 
     @lifecycle.resumable
     def __next__(self) -> RecordBatch[K, V]:
         self._owner._handle.check_open()
-        return self._take(decode_batch, self._timeout)
+        return self._take_batch(decode_batch, self._timeout)
 
     @lifecycle.resumable
     def next_records(self) -> Iterator[Record[K, V]]:

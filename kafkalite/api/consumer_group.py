@@ -247,7 +247,7 @@ class ConsumerGroup(Generic[K, V]):
         """
         _check_reading(until, max_records, timeout)
         requester = object()
-        found = chain.from_iterable(Runs(partial(self._next_run, requester, self._ends(until), timeout)))
+        found = chain.from_iterable(Runs(partial(self._next_run, requester, self._ends(until), timeout, max_records)))
         if max_records is None:
             return found
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
@@ -320,13 +320,15 @@ class ConsumerGroup(Generic[K, V]):
             return None
 
     @lifecycle.resumable
-    def _next_run(self, requester: object, ends: Ends, timeout: float | None) -> Iterator[Record[K, V]]:
+    def _next_run(
+        self, requester: object, ends: Ends, timeout: float | None, limit: int | None = None
+    ) -> Iterator[Record[K, V]]:
         """Return the next run of records. Raises StopIteration at the end."""
         with _Call(self):
             self._begin_request(requester)
             deadline = Deadline(timeout)
             while (partition := self._next_partition(ends, deadline)) is not None:
-                if (taken := self._take(partition, None, ends)) is not None:
+                if (taken := self._take(partition, limit, ends)) is not None:
                     self._in_flight = run = InFlight(partition, *taken, self._checked_member().tracker(partition))
                     if self._stop_requested:
                         run.interrupt()

@@ -5,23 +5,31 @@ every client can read that, and most clients run on the same machine. The except
 exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
 so a batch that many consumers fetch is converted once.
 
+A run of tiny batches without a producer becomes one batch. It is not cached: converting it costs about as much as
+reading it.
+
 The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
 """
 
 import threading
 import zlib
 from collections import OrderedDict
+from collections.abc import Iterable
+from itertools import takewhile
 from typing import Final
 
-from kafkalite.formats.records import kafka_v2, native
+from kafkalite.formats.records import kafka_v2, native, runs
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.compression import GZIP, GZIP_FORMAT, NONE
 from kafkalite.formats.records.envelope import (
     CODEC_BITS,
     FIELDS,
+    HEADER,
     HEADER_SIZE,
     LENGTH_OVERHEAD,
+    MAGIC_NATIVE,
     MAGIC_V2,
+    NO_PRODUCER,
     NO_TIMESTAMPS,
     OWN_ATTRIBUTES,
     PREFIX,
@@ -32,6 +40,7 @@ from kafkalite.formats.records.envelope import (
 
 KEPT_BYTES: Final = 32 << 20
 MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
+MAX_TINY_RECORDS: Final = 10
 
 
 def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
@@ -43,7 +52,31 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
     if envelope.magic == MAGIC_V2:
         has_own = envelope.attributes & OWN_ATTRIBUTES
         return _joined(envelope, envelope.codec, memoryview(batch)[HEADER_SIZE:]) if has_own else batch
-    offsets, timestamps, keys, values, headers = native.decode(envelope, memoryview(batch)[HEADER_SIZE:])
+    return _packed(envelope, native.decode(envelope, memoryview(batch)[HEADER_SIZE:]))
+
+
+def is_tiny(batch: memoryview) -> bool:
+    """Return whether a batch is native, has no producer, and has so few records that it is converted in a run."""
+    _, _, _, magic, _, _, _, _, _, producer_id, _, _, count = HEADER.unpack_from(batch)
+    return bool(magic == MAGIC_NATIVE and producer_id == NO_PRODUCER and 0 < count <= MAX_TINY_RECORDS)
+
+
+def run_to_v2(first: memoryview, later: Iterable[memoryview], max_bytes: int) -> tuple[bytes, int]:
+    """Convert a tiny batch and the tiny ones after it into one batch. Also return the number of added batches.
+
+    The result may exceed `max_bytes`. Raises `CorruptRecordError` for the first batch.
+    """
+    envelope = parse(first)
+    columns, added = native.decode(envelope, first[HEADER_SIZE:]), 0
+    if runs.can_begin(envelope):
+        envelope, columns, added = runs.extend(envelope, columns, takewhile(is_tiny, later), max_bytes)
+    if added:
+        envelope = envelope._replace(max_timestamp=max(columns.timestamps_ms))
+    return _packed(envelope, columns), added
+
+
+def _packed(envelope: Envelope, columns: native.Columns) -> bytes:
+    offsets, timestamps, keys, values, headers = columns
     base_offset, base_timestamp = envelope.base_offset, envelope.base_timestamp
     payload = kafka_v2.pack(
         values,

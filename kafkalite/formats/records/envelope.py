@@ -31,6 +31,7 @@ from kafkalite.formats.records.compression import NONE, ZSTD
 
 PREFIX: Final = Struct(">qiibI")
 FIELDS: Final = Struct(">hiqqqhii")
+HEADER: Final = Struct(PREFIX.format + FIELDS.format[1:])
 PREFIX_SIZE: Final = 21
 FIELDS_SIZE: Final = 40
 HEADER_SIZE: Final = 61
@@ -172,7 +173,7 @@ def parse(batch: bytes | memoryview) -> Envelope:
     """Decode the header of a batch; raises `CorruptRecordError` if it cannot be one."""
     if len(batch) < HEADER_SIZE:
         raise CorruptRecordError(f"a record batch of {len(batch)} bytes is shorter than its {HEADER_SIZE}-byte header")
-    envelope = Envelope(*PREFIX.unpack_from(batch), *FIELDS.unpack_from(batch, PREFIX_SIZE))
+    envelope = _new(Envelope, HEADER.unpack_from(batch))
     if envelope.batch_length != len(batch) - LENGTH_FIELD_END or envelope.magic not in MAGICS:
         raise CorruptRecordError(
             f"a record batch of {len(batch)} bytes says length {envelope.batch_length} and magic {envelope.magic}"

@@ -164,8 +164,11 @@ def _pack_headers(headers: HeaderTuple) -> bytes:
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     """Return the columns of a v2 batch, with absolute offsets and timestamps; raises `CorruptRecordError`."""
-    if envelope.codec:
-        payload = compression.decompress(envelope.codec, payload)
+    return unpack(envelope, compression.decompress(envelope.codec, payload))
+
+
+def unpack(envelope: Envelope, payload: bytes | memoryview) -> Columns:
+    """Like `decode`, for a payload that is already decompressed."""
     if envelope.count * MIN_RECORD_SIZE > len(payload):
         raise _corrupt(envelope, f"says {envelope.count} records, its payload has {len(payload)} bytes")
     try:

@@ -133,8 +133,11 @@ def _no_text(error: UnicodeEncodeError) -> SerializationError:
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     """Return the columns of a native batch, offsets and timestamps absolute; raises `CorruptRecordError`."""
-    if envelope.codec:
-        payload = compression.decompress(envelope.codec, payload)
+    return unpack(envelope, compression.decompress(envelope.codec, payload))
+
+
+def unpack(envelope: Envelope, payload: bytes | memoryview) -> Columns:
+    """Like `decode`, for a payload that is already decompressed."""
     try:
         columns = msgpack.unpackb(payload, use_list=False)
         values, keys, timestamp_deltas, headers, offset_deltas = columns

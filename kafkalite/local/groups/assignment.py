@@ -214,15 +214,21 @@ class OwnedPartitions:
                 found.append(log_id)
         return found
 
-    def next_columns(self, log_id: int, max_records: int | None) -> Columns | None:
-        """Return up to `max_records` records from a partition's next batch, or None if there are none."""
-        reader = self.readers[log_id]
+    def next_columns(self, log_id: int, max_records: int | None, end: int | None) -> Columns | None:
+        """Return up to `max_records` records from a partition's next batch or run, or None if there are none.
+
+        They stop at the offset `end`, unless a batch with gaps spans it.
+        """
+        reader, position = self.readers[log_id], self.positions[log_id]
+        if reader.has_rest and max_records is None:
+            max_records = PART_RECORDS
+        if end is not None and (max_records is None or position + max_records > end):
+            max_records = max(1, end - position)
         if reader.has_rest:
             reader.has_rest = False
-            max_records = PART_RECORDS if max_records is None else max_records
         else:
             try:
-                fetched = reader.log.next_batch()
+                fetched = reader.log.next_run(None if max_records is None else position + max_records)
             except (OffsetOutOfRangeError, UnknownTopicError):  # removed since the lookup; `ready` handles that
                 return None
             if fetched is None or fetched.envelope.is_control:
@@ -230,7 +236,7 @@ class OwnedPartitions:
                 return None
             reader.fetched = fetched
         assert reader.fetched is not None
-        columns = self._part(reader, self.positions[log_id], max_records)
+        columns = self._part(reader, position, max_records)
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None

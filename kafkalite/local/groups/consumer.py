@@ -223,7 +223,7 @@ class LocalMember:
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
         membership, assignment = self.membership, self._assignment
-        columns = assignment.next_columns(partition, max_records)
+        columns = assignment.next_columns(partition, max_records, None if ends is None else ends.get(partition))
         if columns is None:
             membership.file.move(partition, assignment.positions[partition])  # past control batches
             return None

@@ -3,7 +3,7 @@
 A lookup takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
 each batch is copied out of the journal's map. The copy is verified, compared with the index, and decoded. On a mismatch
 the position is looked up once more, because the cleaner may have moved the batch; only an unchanged position means
-corruption.
+corruption. `next_run` also adds the small batches that follow (`formats.records.runs`), and stops before a mismatch.
 
 Batches of a transaction over the wire have the transactional bit, and a later control batch of the same producer
 decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that is
@@ -12,14 +12,15 @@ once (`Markers`), so the index needs no record of them. Embedded transactions ne
 bit clear, which costs one test.
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from itertools import islice, takewhile
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
-from kafkalite.formats.records import batch
+from kafkalite.formats.records import batch, runs
 from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
@@ -33,6 +34,10 @@ from kafkalite.system import clock
 LOOKUP_BYTES: Final = 1 << 20
 LOOKUP_ROWS: Final = 1024
 CHECK_EVERY_MS: Final = 1000
+SPAN_BYTES: Final = 32 * 1024
+"""The frames of a run within this distance are copied together, with whatever lies between them."""
+
+_position: Final = attrgetter("position")
 
 
 class FetchedBatch(NamedTuple):
@@ -226,6 +231,25 @@ class LogReader:
                     return None
         return found
 
+    def next_run(self, end: int | None = None) -> FetchedBatch | None:
+        """Like `next_batch`, but add the small batches that follow in the same lookup, and end before `end`."""
+        start = self.offset
+        found = self.next_batch()
+        end = min(start + runs.MAX_RECORDS, OFFSET_MAX if end is None else end)
+        if found is None or not self._rows or self._rows[-1].last_offset >= end or not runs.can_begin(found.envelope):
+            return found
+        rows = self._rows[: self.offset - end - 1 : -1]
+        try:
+            envelope, columns, count = runs.extend(*found, read_run(self._engine, self.log_id, rows, end))
+        except BaseException:
+            self.seek(start)  # the next call reads the first batch again
+            raise
+        if not count or envelope.last_offset != rows[count - 1].last_offset:
+            return found
+        del self._rows[-count:]
+        self.offset = envelope.last_offset + 1
+        return FetchedBatch(envelope, columns)
+
     def is_committed(self, envelope: Envelope) -> bool | None:
         """Return whether a transactional batch of this log was committed, or None if it is undecided.
 
@@ -329,14 +353,15 @@ class LogReader:
         """Return the log start offset, and the rows for `_published`."""
         snapshot.refresh(self._topic)
         published, size = snapshot.positions.published, 0
+        last = self._end - 1 if offset < self._end else OFFSET_MAX
         rows: list[BatchRow] = []
-        for row in snapshot.batches(self.log_id, offset):
-            is_hidden = row.position >= published and not row.is_copy
-            if is_hidden or size >= LOOKUP_BYTES or len(rows) >= LOOKUP_ROWS:
+        for row in islice(snapshot.batches(self.log_id, offset), LOOKUP_ROWS):
+            last_offset, position, length, _, is_copy = row
+            if position >= published and not is_copy:
                 break
             rows.append(row)
-            size += row.length
-            if offset < self._end <= row.last_offset + 1:
+            size += length
+            if size >= LOOKUP_BYTES or last_offset >= last:
                 break
         return snapshot.log_start_offset(self.log_id), rows
 
@@ -363,6 +388,27 @@ def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:
     except CorruptRecordError:
         return None
     return frame.batch_of(data, row.position, log_id)
+
+
+def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) -> Iterator[memoryview]:
+    """Yield verified batches as `read_batch` does, while they are small, undamaged, and end before the offset `end`."""
+    data, start, stop = memoryview(b""), 0, 0
+    for number, (last_offset, position, length, _, _) in enumerate(rows):
+        if last_offset >= end or length > runs.MAX_BATCH_BYTES:
+            return
+        frame_end = position + frame.HEADER_SIZE + length
+        if position < start or frame_end > stop:
+            far = rows[bisect_right(rows, position + SPAN_BYTES, number + 1, key=_position) - 1]
+            far_end = min(far.position + frame.HEADER_SIZE + far.length, position + SPAN_BYTES)
+            start, stop = position, max(frame_end, far_end)
+            try:
+                data = memoryview(engine.journal.read(start, stop - start))
+            except CorruptRecordError:
+                return
+        view = frame.batch_of(data[position - start : frame_end - start], position, log_id)
+        if view is None:
+            return
+        yield view
 
 
 def offset_at(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> int:

@@ -1,4 +1,4 @@
-"""The reader of topics without a group: partitions take turns, one batch at a time.
+"""The reader of topics without a group: partitions take turns, one batch or one run of small batches at a time.
 
 A partition that is followed, and was read to its end, has no turn until it changes (`PendingLogs`).
 
@@ -113,7 +113,8 @@ class LocalReader:
             reader = self._next_reader(deadline)
             at = max(reader.start, reader.log.offset)
             self._taken = reader, at
-            reader.fetched = fetched = reader.log.next_batch()
+            # `select` may skip most batches.
+            reader.fetched = fetched = reader.log.next_batch() if self._select else reader.log.next_run(reader.end)
             if fetched is None or fetched.envelope.is_control:
                 continue
             columns = log_reader.between(fetched.columns, at, reader.end)

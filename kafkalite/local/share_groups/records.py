@@ -147,7 +147,7 @@ class SharePartitionReader:
     def _columns(self, first: int, last: int) -> Iterator[tuple[Envelope, Columns]]:
         offset = first
         while offset <= last:
-            batch = self._batch_at(offset)
+            batch = self._batch_at(offset, last + 1)
             if batch is None:
                 return
             offset = max(offset, batch.envelope.last_offset + 1)
@@ -156,8 +156,8 @@ class SharePartitionReader:
                 if columns.values:
                     yield batch.envelope, columns
 
-    def _batch_at(self, offset: int) -> FetchedBatch | None:
-        """Return the first batch that ends at or after an offset, or None at the end of the log."""
+    def _batch_at(self, offset: int, end: int) -> FetchedBatch | None:
+        """Return the first batch that ends at or after an offset, or a run before `end`. None at the end of the log."""
         batch = self._batch
         if batch is not None and batch.envelope.base_offset <= offset <= batch.envelope.last_offset:
             return batch
@@ -166,7 +166,7 @@ class SharePartitionReader:
             self._reader = LogReader(self._engine, topic, partition, offset)
         while True:
             try:
-                self._batch = self._reader.next_batch()
+                self._batch = self._reader.next_run(end)
             except OffsetOutOfRangeError:  # removed after it was acquired: continue at the log start offset
                 start, _ = log_reader.bounds(self._engine, topic, [partition])[partition]
                 self._reader = LogReader(self._engine, topic, partition, start)

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kafkalite.errors import KafkaliteError
+from kafkalite.formats.records.envelope import HEADER_SIZE
 from kafkalite.protocol.apis.fetch import (
     FETCH,
     AbortedTransaction,
@@ -73,7 +74,7 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
     found = await _read_in_thread(request, call)
     while found.size < min(request.min_bytes, MAX_MIN_BYTES) and found.ends and not deadline.passed():
-        count = sum(len(one.batches) for one in found.outcomes if isinstance(one, FetchedPartition))
+        count = sum(len(one.batches) + one.joined for one in found.outcomes if isinstance(one, FetchedPartition))
         if count >= MAX_FETCHED_BATCHES:
             break
         with call.stream.cancelable():
@@ -123,7 +124,9 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
         ends = {
             one.topic.log_id(one.partition): batch.high_watermark for one, batch in zip(wanted, batches, strict=True)
         }
-    return _ReadResult(outcomes, sum(len(piece) for one in batches for piece in one.batches), ends, positions)
+    # As in Kafka, `min_bytes` counts the log's bytes. Otherwise a full response of runs would wait for more.
+    size = sum(sum(map(len, one.batches)) + one.joined * HEADER_SIZE for one in batches)
+    return _ReadResult(outcomes, size, ends, positions)
 
 
 def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:

@@ -7,8 +7,8 @@ returned, so a power failure cannot undo what a client has read.
 The records of a batch in Kafka's format are stored unchanged, once it is certain that embedded readers can decode them
 (`formats.records.kafka_v2.check`). Header fields that the store relies on are derived, not trusted. A batch is copied
 once when it is fetched, from the journal's map. Embedded processes append to the same partitions, and their batches are
-converted for clients (`formats.records.conversion`). A batch is recompressed only if the topic's `compression_type`
-names another codec.
+converted for clients (`formats.records.conversion`), a run of tiny ones into one. A batch is recompressed only if the
+topic's `compression_type` names another codec.
 
 Batches of transactions are appended as they arrive, and a marker later decides their outcome. They are fetched as in
 Kafka (KIP-98): a read_committed client gets the records before the last stable offset, and the response lists the
@@ -31,7 +31,7 @@ from kafkalite.errors import (
     OffsetOutOfRangeError,
     RecordTooLargeError,
 )
-from kafkalite.formats.records import envelope, kafka_v2
+from kafkalite.formats.records import conversion, envelope, kafka_v2, runs
 from kafkalite.formats.records.conversion import ConvertedBatches
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS, TRANSACTIONAL, SealedBatch
 from kafkalite.formats.records.kafka_v2 import Budget, Checked
@@ -145,6 +145,8 @@ class FetchedPartition(NamedTuple):
     high_watermark: int
     last_stable_offset: int
     aborted: Sequence[AbortedRange] = ()
+    joined: int = 0
+    """The number of stored batches that were added to the batch before them."""
 
 
 class ListedOffset(NamedTuple):
@@ -295,7 +297,7 @@ class PartitionLogs:
             outcomes.append(_outcome(self._fetch, one, room, reads_committed))
             if isinstance(outcomes[-1], FetchedPartition):
                 size += sum(map(len, outcomes[-1].batches))
-                count += len(outcomes[-1].batches)
+                count += len(outcomes[-1].batches) + outcomes[-1].joined
         return outcomes
 
     def _unchanged(self, snapshot: Snapshot, wanted: Sequence[FetchRange]) -> list[FetchedPartition | None]:
@@ -313,15 +315,17 @@ class PartitionLogs:
         log_id = wanted.topic.log_id(wanted.partition)
         found, rows = self._look_up(wanted, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
-        size = 0
-        for row in rows:
+        size = joined = 0
+        while (number := len(batches) + joined) < len(rows):
+            row = rows[number]
             batch = log_reader.read_batch(self._engine, log_id, row)
             if batch is not None:
-                converted = self._converted.get(row.position, batch)
+                converted, added = self._convert(wanted, batch, rows, number, room.max_bytes - size)
                 size += len(converted)  # more than it has in the journal if it was compressed there
                 if size > room.max_bytes and (batches or not room.is_first):
                     break
                 batches.append(converted)
+                joined += added
             elif batches:
                 break  # the next fetch begins here
             elif row not in self._look_up(wanted, log_id, room, reads_committed)[1]:
@@ -334,8 +338,26 @@ class PartitionLogs:
                     f"topic {name!r}, partition {number}: the batch at offset {wanted.offset} is damaged. "
                     f"`kafkalite check` locates the damage; fetch from {row.last_offset + 1} on, or restore a backup"
                 )
-        fetched = found._replace(batches=batches)
+        fetched = found._replace(batches=batches, joined=joined)
         return self._committed(wanted, fetched) if reads_committed else fetched
+
+    def _convert(
+        self, wanted: FetchRange, batch: memoryview, rows: Sequence[BatchRow], number: int, max_bytes: int
+    ) -> tuple[bytes | memoryview, int]:
+        """Convert the batch of `rows[number]`. Return it, and the number of later batches that were added to it.
+
+        A run lies within the wanted offsets, so the runs of a share consumer's ranges never overlap.
+        """
+        is_first = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= wanted.offset
+        later = rows[number + 1 : number + runs.MAX_RECORDS] if is_first else ()
+        while later:
+            end = min(wanted.end, rows[number].last_offset + runs.MAX_RECORDS)
+            views = log_reader.read_run(self._engine, wanted.topic.log_id(wanted.partition), later, end)
+            converted, added = conversion.run_to_v2(batch, views, max_bytes)
+            if len(converted) <= max_bytes or not added:
+                return converted, added
+            later = later[: added // 2]
+        return self._converted.get(rows[number].position, batch), 0
 
     def _committed(self, wanted: FetchRange, fetched: FetchedPartition) -> FetchedPartition:
         """Add the list of aborted transactions to a fetch.

@@ -173,6 +173,7 @@ class ReadTransaction(NamedTuple):
 
 
 _new: Callable[[type[Positions], tuple[int, ...]], Positions] = tuple.__new__
+_new_row: Callable[[type[BatchRow], tuple[int, ...]], BatchRow] = tuple.__new__
 _unpack_positions = POSITIONS_ROW.unpack
 _pack_batch_key = BATCH_KEY.pack
 _unpack_batch_key = BATCH_KEY.unpack
@@ -511,7 +512,7 @@ def _items(rows: Any) -> Iterator[tuple[bytes, bytes]]:
 def batch_row(key: bytes, value: bytes) -> BatchRow:
     """Return a row of the table of batches."""
     position, length, latest = _unpack_batch_row(value)
-    return BatchRow(_unpack_batch_key(key)[2], position, length, latest, len(value) > BATCH_ROW_SIZE)
+    return _new_row(BatchRow, (_unpack_batch_key(key)[2], position, length, latest, len(value) > BATCH_ROW_SIZE))
 
 
 def batch_at(transaction: lmdb.Transaction, log_id: int, offset: int) -> BatchRow | None:

@@ -50,13 +50,14 @@ MAX_OVERHEAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE + ALIGNMENT - 1
 """Maximum number of bytes that a frame adds to its batch's payload."""
 PADDING: Final = tuple(bytes(-size % ALIGNMENT) for size in range(ALIGNMENT))
 
-_FIELDS: Final = HEADER_SIZE + PREFIX_SIZE
 _PAYLOAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE
 
 _COVERED: Final = Struct(HEAD.format + PREFIX.format[1:] + TRAILER.format[1:])
 _HEAD_END: Final = HEAD.size
 _PREFIX_END: Final = HEAD.size + PREFIX_SIZE
 _pack_covered = _COVERED.pack
+_unpack_parts = Struct(">4sB3sII16sQ21s40s").unpack_from
+_pack_parts = Struct(">4sB3sII16s21sQQ").pack
 _pack_head = HEAD.pack
 _pack_chain = CHAIN.pack
 _pack_trailer = TRAILER.pack
@@ -135,19 +136,22 @@ def encode_end(durable: int, previous: int, position: int) -> tuple[bytes, int]:
     return head + _pack_chain(chain), chain
 
 
-def batch_of(data: bytes, position: int, log_id: int) -> memoryview | None:
+def batch_of(data: bytes | memoryview, position: int, log_id: int) -> memoryview | None:
     """Return the batch of the frame in `data`, or None unless it is a BATCH frame of this log, written at this
     position.
 
-    It makes the same checks as `decode`, but copies nothing and allocates no object.
+    It makes the same checks as `decode`, but does not copy the payload.
     """
-    magic, kind, _, _, owner, length, _, _ = HEAD.unpack_from(data)
+    if len(data) < _PAYLOAD:
+        return None
+    magic, kind, flags, owner, length, links, chain, prefix, fields = _unpack_parts(data)
     if magic != MAGIC or kind != BATCH or owner != log_id or len(data) != HEADER_SIZE + length:
         return None
     view = memoryview(data)
-    digest = batch_digest(data[_FIELDS:_PAYLOAD], view[_PAYLOAD:])
-    covered = data[: HEAD.size] + data[HEADER_SIZE:_FIELDS] + _pack_trailer(digest, position)
-    return view[HEADER_SIZE:] if CHAIN.pack(hash64(covered)) == data[HEAD.size : HEADER_SIZE] else None
+    covered = _pack_parts(
+        magic, kind, flags, owner, length, links, prefix, hash64(view[_PAYLOAD:], hash64(fields)), position
+    )
+    return view[HEADER_SIZE:] if hash64(covered) == chain else None
 
 
 def decode(data: bytes | memoryview, at: int, position: int) -> Frame | None:

@@ -412,14 +412,16 @@ def test_follower_continues_after_an_undecodable_record(store: Store) -> None:
         assert next(following).value == 7
 
 
-def test_a_batch_that_cannot_be_read_raises_with_its_first_bad_record_and_the_next_one_follows(store: Store) -> None:
+def test_batches_skip_only_the_records_that_cannot_be_read(store: Store) -> None:
     raw, topic = store.topic("t"), store.topic("t", value=int)
     raw.append_many([b"\0" * 8, b"bad", b"worse"])
     topic.append_many([1, 2])
     batches = topic.batches()
-    with pytest.raises(DeserializationError) as caught:
-        next(batches)
-    assert (caught.value.record.offset, caught.value.record.value) == (1, b"bad")
+    assert list(next(batches).values) == [0]
+    for expected in ((1, b"bad"), (2, b"worse")):
+        with pytest.raises(DeserializationError) as caught:
+            next(batches)
+        assert (caught.value.record.offset, caught.value.record.value) == expected
     assert list(next(batches).values) == [1, 2]
     assert list(batches) == []
 
@@ -427,7 +429,7 @@ def test_a_batch_that_cannot_be_read_raises_with_its_first_bad_record_and_the_ne
 def test_a_batch_with_a_key_that_cannot_be_read_says_which(store: Store) -> None:
     store.topic("t").append_many([b"v", b"w"], keys=[None, b"bad"])
     with pytest.raises(DeserializationError, match="topic 't', partition 0, offset 1") as caught:
-        next(store.topic("t", key=int).batches())
+        list(store.topic("t", key=int).batches())
     assert caught.value.record.key == b"bad"
 
 

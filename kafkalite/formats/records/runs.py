@@ -1,0 +1,87 @@
+"""Runs: consecutive small batches of a log, decoded in one loop into one set of columns.
+
+A reader pays for each batch that it handles, several times what a small record costs. So it handles a run as one batch.
+The batches of a run differ in nothing that a reader sees: they have the same leader epoch, and no attribute but the
+codec and `NO_TIMESTAMPS`. Transactions, markers and `LogAppendTime` stay batches of their own.
+"""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgpack import unpackb
+from msgpack.exceptions import UnpackException
+
+from kafkalite.errors import KafkaliteError
+from kafkalite.formats.records import compression, kafka_v2, native
+from kafkalite.formats.records.envelope import (
+    CODEC_BITS,
+    HEADER,
+    HEADER_SIZE,
+    MAGIC_NATIVE,
+    NO_TIMESTAMPS,
+    Envelope,
+    parse,
+)
+from kafkalite.formats.records.native import NO_HEADERS, Columns
+
+MAX_RECORDS: Final = 500
+MAX_BYTES: Final = 256 * 1024
+"""A run ends with the batch that reaches this size, uncompressed."""
+MAX_BATCH_BYTES: Final = 16 * 1024
+"""The largest stored batch that is added to a run."""
+
+
+def can_begin(envelope: Envelope) -> bool:
+    """Return whether a run can begin with this batch."""
+    return not envelope.attributes & ~(CODEC_BITS | NO_TIMESTAMPS) and envelope.batch_length <= MAX_BATCH_BYTES
+
+
+def extend(
+    first: Envelope, columns: Columns, later: Iterable[memoryview], max_bytes: int = MAX_BYTES
+) -> tuple[Envelope, Columns, int]:
+    """Add the next batches to a decoded one, for which `can_begin` is true.
+
+    Returns the header and columns of the run, and the number of added batches. The run ends before a batch that does
+    not belong to it, or cannot be decoded: reading that batch on its own raises the error.
+    """
+    joined: list[Any] = list(map(list, columns))
+    offsets, timestamps, keys, values, headers = joined
+    run_epoch, run_attributes, last = first.leader_epoch, first.attributes & ~CODEC_BITS, first.last_offset
+    stored, count, unpack_header = first.batch_length, 0, HEADER.unpack_from
+    max_bytes = min(max_bytes, MAX_BYTES)
+    for view in later:
+        base, length, epoch, magic, _, attributes, delta, timestamp, _, _, _, _, records = unpack_header(view)
+        if epoch != run_epoch or attributes & ~CODEC_BITS != run_attributes or base <= last or max_bytes <= 0:
+            break
+        try:
+            payload: bytes | memoryview = view[HEADER_SIZE:]
+            if attributes & CODEC_BITS:
+                payload = compression.decompress(attributes & CODEC_BITS, payload)
+            match unpackb(payload, use_list=False) if records == 1 and not delta and magic == MAGIC_NATIVE else None:
+                case ((value,), (_,) | None as key, None, (_,) | None as named, None):  # as `native.encode_one` packs
+                    offsets.append(base)
+                    timestamps.append(timestamp)
+                    keys.append(key and key[0])
+                    values.append(value)
+                    headers.append((named and named[0]) or NO_HEADERS)
+                case _:
+                    for column, more in zip(joined, _columns(parse(view), payload), strict=True):
+                        column.extend(more)
+        except (KafkaliteError, ValueError, TypeError, UnpackException):
+            break
+        last = base + delta
+        max_bytes -= len(payload)
+        stored += length
+        count += 1
+    if not count:
+        return first, columns, 0
+    if offsets and offsets[-1] - offsets[0] == len(offsets) - 1:
+        joined[0] = range(offsets[0], offsets[-1] + 1)
+    envelope = first._replace(batch_length=stored, last_offset_delta=last - first.base_offset, count=len(values))
+    return envelope, Columns(*joined), count
+
+
+def _columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
+    """Return the columns of a payload that is already decompressed."""
+    unpack = native.unpack if envelope.magic == MAGIC_NATIVE else kafka_v2.unpack
+    return unpack(envelope, payload)
