@@ -5,6 +5,7 @@
     path         a location for a store, once each as a file and a directory
     engine       an engine on a new store at `path`, checked at the end of the test
     open_to_all  a directory that other users may read, unlike `tmp_path`
+    stored_batches  readers and fetches return each stored batch on its own, and no runs
     seed         a number for the test's random choices; a failure prints how to replay it
 
 Without `--full`, a run is a fixed sample: one layout for each case, the first case of a test marked `matrix`, nothing
@@ -38,6 +39,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ClosedError
+from kafkalite.formats.records import runs
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
@@ -319,3 +321,9 @@ def check_and_close(target: Path | str, store: kafkalite.Store) -> Report | None
         return None
     with kafkalite.connect(target, create=False) as again:
         return again.check()
+
+
+@pytest.fixture
+def stored_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For a test of how records are batched, or of what happens between two batches."""
+    monkeypatch.setattr(runs, "MAX_RECORDS", 1)

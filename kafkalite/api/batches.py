@@ -165,6 +165,7 @@ class SplittingReader:
         """What is left of the last batch. The next part is the last of the list."""
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return the next part, passed through `decode`. If that is interrupted, the next call repeats it."""
         if not self._parts:
             return self._reader.take(partial(self._split, decode, []), timeout)
         return self._split(decode, self._parts[:-1], self._parts[-1])

@@ -15,7 +15,7 @@ import threading
 import zlib
 from collections import OrderedDict
 from collections.abc import Iterable
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final
 
 from kafkalite.formats.records import kafka_v2, native, runs
@@ -56,23 +56,23 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
 
 
 def is_tiny(batch: memoryview) -> bool:
-    """Return whether a batch is native, has no producer, and has so few records that it is converted in a run."""
-    _, _, _, magic, _, _, _, _, _, producer_id, _, _, count = HEADER.unpack_from(batch)
-    return bool(magic == MAGIC_NATIVE and producer_id == NO_PRODUCER and 0 < count <= MAX_TINY_RECORDS)
+    """Return whether a batch can be converted in a run: it is native, has few records, and has no producer."""
+    _, _, _, magic, _, _, _, _, max_timestamp, producer_id, _, _, count = HEADER.unpack_from(batch)
+    fits = max_timestamp <= kafka_v2.LATEST_TIMESTAMP  # otherwise a timestamp delta may need more than 64 bits
+    return bool(magic == MAGIC_NATIVE and producer_id == NO_PRODUCER and 0 < count <= MAX_TINY_RECORDS and fits)
 
 
-def run_to_v2(first: memoryview, later: Iterable[memoryview], max_bytes: int) -> tuple[bytes, int]:
+def run_to_v2(first: memoryview, later: Iterable[memoryview], max_bytes: int) -> tuple[bytes, int] | None:
     """Convert a tiny batch and the tiny ones after it into one batch. Also return the number of added batches.
 
-    The result may exceed `max_bytes`. Raises `CorruptRecordError` for the first batch.
+    Returns None if none can be added. The batch may exceed `max_bytes`. Raises `CorruptRecordError` for the first.
     """
-    envelope = parse(first)
-    columns, added = native.decode(envelope, first[HEADER_SIZE:]), 0
-    if runs.can_begin(envelope):
-        envelope, columns, added = runs.extend(envelope, columns, takewhile(is_tiny, later), max_bytes)
-    if added:
-        envelope = envelope._replace(max_timestamp=max(columns.timestamps_ms))
-    return _packed(envelope, columns), added
+    envelope, tiny = parse(first), takewhile(is_tiny, later)
+    if not runs.can_begin(envelope) or (second := next(tiny, None)) is None:
+        return None
+    columns = native.decode(envelope, first[HEADER_SIZE:])
+    envelope, columns, added = runs.extend(envelope, columns, chain((second,), tiny), max_bytes)
+    return (_packed(envelope._replace(max_timestamp=max(columns.timestamps_ms)), columns), added) if added else None
 
 
 def _packed(envelope: Envelope, columns: native.Columns) -> bytes:

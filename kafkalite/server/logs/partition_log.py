@@ -348,15 +348,16 @@ class PartitionLogs:
 
         A run lies within the wanted offsets, so the runs of a share consumer's ranges never overlap.
         """
-        is_first = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= wanted.offset
-        later = rows[number + 1 : number + runs.MAX_RECORDS] if is_first else ()
+        may_join = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= wanted.offset
+        later = rows[number + 1 : number + runs.MAX_RECORDS] if may_join else ()
         while later:
             end = min(wanted.end, rows[number].last_offset + runs.MAX_RECORDS)
             views = log_reader.read_run(self._engine, wanted.topic.log_id(wanted.partition), later, end)
-            converted, added = conversion.run_to_v2(batch, views, max_bytes)
-            if len(converted) <= max_bytes or not added:
-                return converted, added
-            later = later[: added // 2]
+            if (run := conversion.run_to_v2(batch, views, max_bytes)) is None:
+                break
+            if len(run[0]) <= max_bytes:
+                return run
+            later = later[: run[1] // 2]
         return self._converted.get(rows[number].position, batch), 0
 
     def _committed(self, wanted: FetchRange, fetched: FetchedPartition) -> FetchedPartition:

@@ -106,6 +106,7 @@ async def test_an_iterator_survives_raising(path: Path) -> None:
             await anext(reading)
 
 
+@pytest.mark.usefixtures("stored_batches")
 @in_loop
 async def test_long_read_yields_to_other_tasks(path: Path) -> None:
     async with aio.connect(path) as store:

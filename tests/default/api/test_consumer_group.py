@@ -149,6 +149,7 @@ def test_a_poll_for_no_records_is_refused(store: Store, topic: Topic[Any, Any], 
         group.poll(most)
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_requesting_the_next_batch_confirms_the_previous_batch(store: Store) -> None:
     topic = store.topic("t")
     for start in range(0, 9, 3):
@@ -413,6 +414,7 @@ def test_explicit_offsets_do_not_rewind_a_partition_that_returned_unnoticed(stor
 
 
 @pytest.mark.parametrize("polls", [False, True])
+@pytest.mark.usefixtures("stored_batches")
 def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, polls: bool) -> None:
     topic = store.topic("t", partitions=2)
     in_callback: list[int] = []

@@ -123,6 +123,7 @@ def test_full_batch_is_committed_by_the_sender(store: Store, manual_clock: Manua
 
 
 @pytest.mark.parametrize("batch_size", [0, 1])
+@pytest.mark.usefixtures("stored_batches")
 def test_batch_size_0_commits_each_record_immediately(store: Store, batch_size: int) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR, batch_size=batch_size) as producer:

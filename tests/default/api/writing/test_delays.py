@@ -103,6 +103,7 @@ def test_retention_does_not_remove_a_record_as_it_arrives(store: Store, manual_c
     assert [record.timestamp_ms - now_ms for record in topic.read()] == [100_000, 60_000]
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual_clock: ManualClock) -> None:
     topic, stamps = store.topic("t"), [-(2**61), 2**63 - 1, -(2**61), -1, 0, 2**63 - 1]
     with store.transaction() as transaction:

@@ -238,12 +238,13 @@ def test_end_is_fixed_at_the_call(store: Store) -> None:
     batches = topic.batches(until="latest")
     topic.append(b"late")
     assert values(records) == [b"0", b"1", b"2"]
-    assert [batch[0].value for batch in batches] == [b"0", b"1", b"2"]
+    assert [value for batch in batches for value in batch.values] == [b"0", b"1", b"2"]
 
 
 # Order
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_partitions_take_turns_by_batch(store: Store) -> None:
     topic = numbered(store, partitions=3, count=4, per_batch=2)
     found = [(record.partition, record.offset) for record in topic.read()]
@@ -262,6 +263,7 @@ def test_a_long_partition_does_not_keep_the_short_ones_waiting(store: Store) -> 
 # Batches
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_a_batch_is_a_sequence_of_records_and_their_parts_as_columns(store: Store) -> None:
     topic = store.topic("t", partitions=2, key=str, value=int)
     topic.append_many([1, 2], partition=1)
@@ -470,6 +472,7 @@ def test_a_reader_whose_topic_was_deleted_raises_again_and_does_not_just_end(sto
 
 
 @pytest.mark.parametrize("until", ["end", None])
+@pytest.mark.usefixtures("stored_batches")
 def test_reading_on_after_the_store_was_closed_raises(open_store: OpenStore, tmp_path: Path, until: Any) -> None:
     store = open_store(tmp_path / "s.klite")
     topic = numbered(store)

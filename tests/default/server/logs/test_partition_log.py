@@ -295,11 +295,11 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
         topic.append(bytes(10_000), partition=partition)
     wanted = [FetchRange(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
     found = logs.fetch(wanted, 35_000)
-    assert [len(one.batches) for one in found if isinstance(one, FetchedPartition)] == [2, 1]
+    assert [offsets(one) for one in found if isinstance(one, FetchedPartition)] == [[(0, 1)], [(0, 0)]]
     (first, second) = logs.fetch([one._replace(max_bytes=5_000) for one in wanted], MOST)
     assert isinstance(first, FetchedPartition)
     assert isinstance(second, FetchedPartition)
-    assert (len(first.batches), len(second.batches)) == (1, 0)
+    assert (offsets(first), offsets(second)) == ([(0, 0)], [])
 
 
 def test_offsets_outside_of_a_partition_are_refused(store: kafkalite.Store, logs: PartitionLogs) -> None:
