@@ -166,9 +166,15 @@ class SplittingReader:
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next part, passed through `decode`. If that is interrupted, the next call repeats it."""
-        if not self._parts:
+        if self._parts:
+            return self._split(decode, self._parts[:-1], self._parts[-1])
+        try:
             return self._reader.take(partial(self._split, decode, []), timeout)
-        return self._split(decode, self._parts[:-1], self._parts[-1])
+        except DeserializationError:
+            raise
+        except BaseException:
+            self._parts = []  # the reader repeats the whole batch
+            raise
 
     def _split(self, decode: Callable[[Fetched], T], later: list[Fetched], fetched: Fetched) -> T:
         try:

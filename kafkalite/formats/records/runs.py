@@ -75,8 +75,8 @@ def extend(
         count += 1
     if not count:
         return first, columns, 0
-    if offsets and offsets[-1] - offsets[0] == len(offsets) - 1:
-        joined[0] = range(offsets[0], offsets[-1] + 1)
+    if len(offsets) == last + 1 - first.base_offset:  # as in a batch, a range begins at the base offset
+        joined[0] = range(first.base_offset, last + 1)
     envelope = first._replace(batch_length=stored, last_offset_delta=last - first.base_offset, count=len(values))
     return envelope, Columns(*joined), count
 

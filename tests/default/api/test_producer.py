@@ -154,6 +154,7 @@ def test_flush_commits_all_topics_and_may_be_called_with_nothing_to_do(store: St
         producer.flush(timeout=0)
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_records_share_a_batch_and_keyless_records_are_sticky(store: Store) -> None:
     topic = store.topic("t", partitions=4)
     with store.producer(linger_ms=AN_HOUR) as producer:

@@ -80,6 +80,7 @@ def _new_boot(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 # Eras
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_every_recovery_begins_an_era_and_keeps_everything(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     expected: list[bytes] = []
     for era in range(5):

@@ -42,6 +42,7 @@ def test_output_matches_kafkas_tool_and_the_temporary_store_is_removed(
 
 
 @pytest.mark.parametrize(("subcommand", "partitions", "batches"), [("produce", 3, None), ("append", 1, 43)])
+@pytest.mark.usefixtures("stored_batches")
 def test_a_named_store_keeps_the_records(
     run: Run, path: Path, subcommand: str, partitions: int, batches: int | None
 ) -> None:
