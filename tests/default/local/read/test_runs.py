@@ -212,7 +212,6 @@ def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: St
 
 
 def test_a_record_of_a_run_costs_a_few_calls(store: Store) -> None:
-    """Batch by batch, it costs about 40."""
     topic = singles(store, 400)
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (
