@@ -175,10 +175,6 @@ class LogReader:
     def markers(self, markers: Markers | None) -> None:
         self._markers = markers
 
-    def begin_with(self, row: BatchRow) -> None:
-        """Set the row of the next batch, which saves a lookup."""
-        self._rows = [row]
-
     @property
     def is_undecided(self) -> bool:
         """Whether it has stopped at an open transaction. Only a lookup notices that the transaction was abandoned."""

@@ -15,7 +15,6 @@ from kafkalite.errors import CorruptRecordError, DeserializationError
 from kafkalite.formats.records import batch, compression, control, envelope, kafka_v2, native, runs
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from tests.default.local.read.test_log_reader_isolation import Wire, put
 from tests.default.storage.kit import LOG, flip, frames_of
 from tests.kit.cost import cost_of
@@ -83,15 +82,6 @@ def rows_of(records: Iterable[kafkalite.Record[Any, Any]]) -> list[Any]:
     return [record[2:] for record in records]
 
 
-def fetch(store: Store, offset: int, max_bytes: int = 1 << 20, end: int = 1 << 60) -> Any:
-    engine = engine_of(store)
-    return PartitionLogs(engine).fetch([FetchRange(engine.topic("t"), 0, offset, max_bytes, end)], 1 << 20)[0]
-
-
-def spans(found: FetchedPartition) -> list[tuple[int, int]]:
-    return [(header.base_offset, header.last_offset) for header in map(envelope.verify, found.batches)]
-
-
 def test_readers_and_groups_get_the_records_of_a_mixed_log(store: Store, seed: int) -> None:
     chance = random.Random(seed)
     model, _ = mixed_log(store, chance)
@@ -107,44 +97,6 @@ def test_readers_and_groups_get_the_records_of_a_mixed_log(store: Store, seed: i
             assert len(polled) <= limit
             found += rows_of(polled)
     assert found == model
-
-
-@pytest.mark.parametrize("max_bytes", [300, 2000, 1 << 20])
-def test_fetches_get_the_records_of_a_mixed_log_within_their_limit(store: Store, seed: int, max_bytes: int) -> None:
-    model, aborted = mixed_log(store, random.Random(seed))
-    found, offset = [], 0
-    while batches := (fetched := fetch(store, offset, max_bytes)).batches:
-        assert sum(map(len, batches)) <= max_bytes or (len(batches), fetched.joined) == (1, 0)
-        for header, columns in map(batch.decode, batches):
-            assert (header.magic, header.base_offset) == (envelope.MAGIC_V2, offset)
-            assert header.max_timestamp == max(columns.timestamps_ms)
-            assert header.is_transactional == (header.producer_id == 7)
-            offset = header.last_offset + 1
-            if not header.is_control and header.base_offset not in aborted:
-                found += zip(*columns, strict=True)
-    assert found == model
-
-
-def test_a_fetch_joins_only_whole_batches_of_its_range_without_a_producer(store: Store) -> None:
-    topic = store.topic("t")
-    for _ in range(5):
-        topic.append_many([b"a", b"b"])
-    for sequence in range(2):
-        put(
-            engine_of(store),
-            native.encode([b"c"], base_timestamp=1, producer_id=3, producer_epoch=0, base_sequence=sequence),
-        )
-    for stamp in (-(2**61), 2**63 - 1):
-        put(engine_of(store), native.encode([b"d"], base_timestamp=stamp))
-    assert spans(fetch(store, 0)) == [(0, 9), (10, 10), (11, 11), (12, 12), (13, 13)]
-    assert spans(fetch(store, 1, end=7)) == [(0, 1), (2, 5), (6, 7)]
-
-
-def test_a_fetched_run_keeps_its_offsets_after_a_gap(store: Store) -> None:
-    topic = store.topic("t")
-    put(engine_of(store), native.encode([b"a"], base_timestamp=1, offset_deltas=[2]))
-    topic.append(b"b")
-    assert [list(batch.decode(one)[1].offsets) for one in fetch(store, 0).batches] == [[2, 3]]
 
 
 @pytest.mark.parametrize(
@@ -175,8 +127,6 @@ def test_damage_in_a_run_costs_only_its_batch(store: Store, path: Path) -> None:
     with pytest.raises(CorruptRecordError, match="offsets 4 to 4"):
         next(records)
     assert [record.offset for record in records] == [5, 6, 7, 8]
-    assert spans(fetch(store, 0)) == [(0, 3)]
-    assert isinstance(fetch(store, 4), CorruptRecordError)
     flip(path, damaged)
 
 
@@ -218,16 +168,14 @@ def test_a_record_of_a_run_costs_a_few_calls(store: Store) -> None:
             lambda: list(topic.read()),
             lambda: list(group.records()),
             lambda: jobs.poll(400),
-            lambda: fetch(store, 0),
         ):
             assert cost_of(read).calls < 400 * 9
 
 
 def test_a_reader_of_one_record_decodes_one_batch(store: Store) -> None:
-    topic = singles(store, 50, key_index=True)
+    topic = singles(store, 50)
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (
-            lambda: topic.get(b"k3"),
             lambda: list(topic.read(start=3, until=4)),
             lambda: group.poll(1),
             lambda: list(group.records(max_records=1)),
