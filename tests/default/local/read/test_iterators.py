@@ -238,12 +238,13 @@ def test_end_is_fixed_at_the_call(store: Store) -> None:
     batches = topic.batches(until="latest")
     topic.append(b"late")
     assert values(records) == [b"0", b"1", b"2"]
-    assert [batch[0].value for batch in batches] == [b"0", b"1", b"2"]
+    assert [value for batch in batches for value in batch.values] == [b"0", b"1", b"2"]
 
 
 # Order
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_partitions_take_turns_by_batch(store: Store) -> None:
     topic = numbered(store, partitions=3, count=4, per_batch=2)
     found = [(record.partition, record.offset) for record in topic.read()]
@@ -262,6 +263,7 @@ def test_a_long_partition_does_not_keep_the_short_ones_waiting(store: Store) -> 
 # Batches
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_a_batch_is_a_sequence_of_records_and_their_parts_as_columns(store: Store) -> None:
     topic = store.topic("t", partitions=2, key=str, value=int)
     topic.append_many([1, 2], partition=1)
@@ -412,14 +414,16 @@ def test_follower_continues_after_an_undecodable_record(store: Store) -> None:
         assert next(following).value == 7
 
 
-def test_a_batch_that_cannot_be_read_raises_with_its_first_bad_record_and_the_next_one_follows(store: Store) -> None:
+def test_batches_skip_only_the_records_that_cannot_be_read(store: Store) -> None:
     raw, topic = store.topic("t"), store.topic("t", value=int)
     raw.append_many([b"\0" * 8, b"bad", b"worse"])
     topic.append_many([1, 2])
     batches = topic.batches()
-    with pytest.raises(DeserializationError) as caught:
-        next(batches)
-    assert (caught.value.record.offset, caught.value.record.value) == (1, b"bad")
+    assert list(next(batches).values) == [0]
+    for expected in ((1, b"bad"), (2, b"worse")):
+        with pytest.raises(DeserializationError) as caught:
+            next(batches)
+        assert (caught.value.record.offset, caught.value.record.value) == expected
     assert list(next(batches).values) == [1, 2]
     assert list(batches) == []
 
@@ -427,7 +431,7 @@ def test_a_batch_that_cannot_be_read_raises_with_its_first_bad_record_and_the_ne
 def test_a_batch_with_a_key_that_cannot_be_read_says_which(store: Store) -> None:
     store.topic("t").append_many([b"v", b"w"], keys=[None, b"bad"])
     with pytest.raises(DeserializationError, match="topic 't', partition 0, offset 1") as caught:
-        next(store.topic("t", key=int).batches())
+        list(store.topic("t", key=int).batches())
     assert caught.value.record.key == b"bad"
 
 
@@ -468,6 +472,7 @@ def test_a_reader_whose_topic_was_deleted_raises_again_and_does_not_just_end(sto
 
 
 @pytest.mark.parametrize("until", ["end", None])
+@pytest.mark.usefixtures("stored_batches")
 def test_reading_on_after_the_store_was_closed_raises(open_store: OpenStore, tmp_path: Path, until: Any) -> None:
     store = open_store(tmp_path / "s.klite")
     topic = numbered(store)
