@@ -158,25 +158,20 @@ def unpack(envelope: Envelope, payload: bytes | memoryview) -> Columns:
 
 def records_at(envelope: Envelope, payload: memoryview, offsets: Sequence[int]) -> list[tuple[Any, ...]]:
     """Return some records of a batch without gaps, with the fields of `Columns`. No other record is converted."""
-    base, _, _, _, _, attributes, _, base_ms, max_ms, *_ = envelope
+    base, _, _, _, _, attributes, _, base_ms, max_ms = envelope[:9]
     try:
         data = compression.decompress(attributes & CODEC_BITS, payload)
         values, keys, deltas, headers, _ = msgpack.unpackb(data, use_list=False)
         if attributes & LOG_APPEND_TIME:
             base_ms, deltas = max_ms, None
-        return [
-            (
-                base + at,
-                base_ms + deltas[at] if deltas else base_ms,
-                keys[at],
-                values[at],
-                (headers and headers[at]) or (),
-            )
-            for offset in offsets
-            if (at := offset - base) >= 0
-        ]
+        found = []
+        for offset in offsets:
+            at = offset - base
+            timestamp_ms = base_ms + deltas[at] if deltas else base_ms
+            found.append((offset, timestamp_ms, keys[at], values[at], (headers and headers[at]) or NO_HEADERS))
     except (ValueError, TypeError, IndexError, msgpack.exceptions.UnpackException) as error:
         raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
+    return found
 
 
 def _headers(envelope: Envelope, headers: Any) -> list[HeaderTuple]:

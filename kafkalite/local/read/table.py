@@ -17,6 +17,7 @@ from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
@@ -93,26 +94,24 @@ def _read(
 ) -> tuple[list[Fetched], int]:
     """Return the records of the first batches, and how many batches these are. They end before an unreadable one."""
     log_id, size, count = source.topic.log_id(partition), 0, 0
-    runs: dict[tuple[int, int, bool], list[Any]] = {}
-    run, kind = list[Any](), None
+    runs: list[tuple[tuple[int, int], list[Any]]] = []
     for row, offsets in batches:
-        view = log_reader.read_batch(engine, log_id, row)
         try:
-            found = None if view is None or size > PAGE_BYTES else batch.records_at(view, offsets)
+            if size > PAGE_BYTES or (view := log_reader.read_batch(engine, log_id, row)) is None:
+                break
+            envelope, records = batch.records_at(view, offsets)
         except CorruptRecordError:
-            found = None
-        if found is None:
             break
-        envelope, records = found
-        if kind != (envelope.leader_epoch, envelope.is_log_append_time):
-            kind = envelope.leader_epoch, envelope.is_log_append_time
-            run = runs[count, *kind] = []
-        run += records
-        size += row.length if len(records) == envelope.count else sum(len(one[3] or b"") for one in records)
+        kind = envelope.leader_epoch, envelope.attributes & LOG_APPEND_TIME
+        if not runs or runs[-1][0] != kind:
+            runs.append((kind, []))
+        runs[-1][1].extend(records)
+        for _, _, key, value, headers in records:
+            size += len(key) + len(value or b"") + (sum(len(one or b"") for _, one in headers) if headers else 0)
         count += 1
     fetched = [
-        Fetched(source, partition, Columns(*zip(*records, strict=True)), epoch, is_log_append_time)
-        for (_, epoch, is_log_append_time), records in runs.items()
+        Fetched(source, partition, Columns(*zip(*records, strict=True)), epoch, bool(is_log_append_time))
+        for (epoch, is_log_append_time), records in runs
         if records
     ]
     return fetched, count

@@ -35,7 +35,7 @@ from kafkalite.system import clock
 
 SMALL_BYTES: Final = 4 * KIB
 """A batch of less than this is small."""
-INDEXED_BYTES: Final = 12 * KIB
+INDEXED_BYTES: Final = 8 * KIB
 PLAIN_BYTES: Final = 128 * KIB
 """The uncompressed size of a copy, with a key index and without."""
 COPIES_PER_RETENTION: Final = 16

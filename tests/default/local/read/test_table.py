@@ -16,7 +16,6 @@ from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage.cleaner.compaction import compact
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
-from kafkalite.storage.index.key_index import ROW, row_key
 from tests.default.storage.kit import abandon, reboot
 
 OpenStore = Callable[..., Store]
@@ -176,14 +175,11 @@ def test_lookup_flushes_an_unflushed_record(store: Store) -> None:
 
 
 def test_a_record_that_compaction_has_removed_meanwhile_has_a_later_one(store: Store) -> None:
-    topic = store.topic("t", key_index=True)
-    append_later(
-        topic, native.encode([b"2"], keys=[b"b"], offset_deltas=[1], base_timestamp=0)
-    )  # as compaction leaves it
-    with engine_of(store).index.begin(write=True) as transaction:
-        transaction.put(row_key(topic._state.log_ids[0], b"a"), ROW.pack(0))
+    topic = store.topic("t", key_index=True, cleanup_policy="compact")
+    topic.append_many([b"1", b"2"], keys=[b"a", b"b"])
     items = topic.items()
     topic.append(b"3", key=b"a")
+    assert store.compact().superseded == 1
     assert [record.value for record in items] == [b"2", b"3"]
 
 

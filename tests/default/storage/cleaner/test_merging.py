@@ -123,7 +123,7 @@ def test_the_background_leaves_the_newest_and_merges_each_record_once(store: Sto
     fill(topic, merging.DUE_BATCHES)
     manual_clock.advance(INTERVAL)
     counts = [one.count for one in stored(store)]
-    assert counts[0] > 50
+    assert counts[0] > 40
     assert counts[-merging.NEWEST_OFFSETS :] == [1] * merging.NEWEST_OFFSETS
     assert store.compact().merged == counts.count(1)
     assert store.compact().merged == 0
