@@ -161,28 +161,29 @@ class _Latest:
     def choose(self, reader: PartitionReader, columns: Columns) -> Columns:
         """Select the wanted records of one batch, and move the reader to the next wanted offset."""
         wanted, offsets = self.wanted[reader.log.partition], columns.offsets
-        indexes: list[int] = []
-        missing: list[bytes] = []
-        while wanted and wanted[-1][0] < reader.log.offset:
-            offset, key = wanted.pop()
-            index = bisect_left(offsets, offset)
-            if index < len(offsets) and offsets[index] == offset:
-                indexes.append(index)
-            else:
-                missing.append(key)
-        if missing:
-            self._look_up_again(reader, wanted, missing)
+        end, indexes = min(reader.log.offset, reader.end or 0), list[int]()
+        while wanted and wanted[-1][0] < end:
+            missing: list[Wanted] = []
+            while wanted and wanted[-1][0] < end:
+                offset, key = wanted.pop()
+                index = bisect_left(offsets, offset)
+                if index < len(offsets) and offsets[index] == offset:
+                    indexes.append(index)
+                else:
+                    missing.append((offset, key))
+            if missing:  # their newer records may be in this batch too
+                self._look_up_again(reader, wanted, missing)
         if wanted:
             reader.log.seek(wanted[-1][0])
-        return pick(columns, indexes)
+        return pick(columns, sorted(indexes))
 
-    def _look_up_again(self, reader: PartitionReader, wanted: list[Wanted], missing: Sequence[bytes]) -> None:
+    def _look_up_again(self, reader: PartitionReader, wanted: list[Wanted], missing: Sequence[Wanted]) -> None:
         """Look up keys whose records compaction has removed, and read their newer records instead."""
         log_id = reader.log.log_id
-        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for key in missing])
-        for row, key in zip(rows, missing, strict=True):
+        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for _, key in missing])
+        for row, (old, key) in zip(rows, missing, strict=True):
             offset = row[0] if row is not None and row[1] == key else NO_RECORD
-            if offset >= reader.log.offset:
+            if offset > old:
                 insort(wanted, (offset, key), key=lambda one: -one[0])
                 reader.end = max(reader.end or 0, offset + 1)
         _publish_all(self._engine)

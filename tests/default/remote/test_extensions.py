@@ -34,11 +34,12 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.formats.records import envelope, native
+from kafkalite.formats.records import batch, envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve
 from kafkalite.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
+from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest
 from kafkalite.protocol.signatures import signature_of
 from kafkalite.remote import connection as connection_module
 from kafkalite.remote.connection import ClusterConnection
@@ -309,6 +310,10 @@ def test_lookup_returns_what_the_store_does(
         found = extensions.history(connection, source, wanted._replace(last=1)).latest()
         assert (found and ("t", found.partition, *(column[0] for column in found.columns))) == local.get(key)
         offsets = [record.offset + 1 for record in local.read(key=key)]
+        request = LookupRequest(name="t", topic_id=topic.topic_id, partition=KeyPartitions(3)[key], record_key=key)
+        old = connection.call_any(LOOKUP, request, 0)  # as clients of the previous version ask
+        assert old.end_offset == max(offsets, default=-1)
+        assert (old.records and batch.decode(old.records)[1].values[0]) == (found and found.columns.values[0])
         page = extensions.history(connection, source, wanted)
         assert [offset + 1 for some in page.records for offset in some.columns.offsets] == offsets
     local.alter(key_index=False)

@@ -37,6 +37,7 @@ def copied(store: kafkalite.Store) -> list[int]:
     return sorted(json.loads(record.value or b"")["n"] for record in store.topic("out").read())
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     add(store, range(6))
     running = iter(store.sql(COPY))
@@ -137,6 +138,7 @@ def test_a_statement_follows_partitions_that_are_added(store: kafkalite.Store) -
     assert tuple(next(rows)) == (1, 1)
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_a_second_run_on_the_same_store_fences_the_first(store: kafkalite.Store) -> None:
     add(store, range(4))
     first = store.sql(COPY)

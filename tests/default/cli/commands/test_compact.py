@@ -21,7 +21,7 @@ def test_compact_prints_its_report(tmp_path: Path) -> None:
         store.topic("clicks", partitions=2, retention_ms=0).append_many([b"old", b"old"], timestamps_ms=[0, 0])
     result = run(path, "--json")
     assert (result.exit_code, result.stderr) == (0, "")
-    assert json.loads(result.stdout) == {"expired": 2, "superseded": 1, "freed_bytes": 0, "problems": []}
+    assert json.loads(result.stdout) == {"expired": 2, "superseded": 1, "freed_bytes": 0, "problems": [], "merged": 0}
     assert "0 records" in run(path).stdout
     with kafkalite.connect(path) as store:
         assert [record.value for record in store.topic("users").read()] == [b"2", b"3"]

@@ -174,8 +174,9 @@ def test_lookup_flushes_an_unflushed_record(store: Store) -> None:
     assert [record.value for record in topic.items()] == [b"newer"]
 
 
-def test_a_record_that_compaction_has_removed_meanwhile_has_a_later_one(store: Store) -> None:
-    topic = store.topic("t", key_index=True, cleanup_policy="compact")
+@pytest.mark.parametrize("max_message_bytes", [110, 10_000], ids=["apart", "joined"])
+def test_a_record_that_compaction_has_removed_meanwhile_has_a_later_one(store: Store, max_message_bytes: int) -> None:
+    topic = store.topic("t", key_index=True, cleanup_policy="compact", max_message_bytes=max_message_bytes)
     topic.append_many([b"1", b"2"], keys=[b"a", b"b"])
     items = topic.items()
     topic.append(b"3", key=b"a")

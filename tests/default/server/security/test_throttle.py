@@ -212,10 +212,11 @@ def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client
     topic = store.topic("t", key_index=True)
     topic.append(bytes(105_000), key=b"k")
     alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
-    found = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
+    request = LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k")
+    found = client.call(LOOKUP, request)
     assert found.throttle_time_ms >= 500
     batch = CommitBatch(
-        name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=found.records
+        name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=found.batches[0].records
     )
     stored = client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[batch])]))
     assert stored.throttle_time_ms >= 500
