@@ -15,7 +15,7 @@ from kafkalite.common.operation import Expectation, Operation
 from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
@@ -594,6 +594,8 @@ class Admin(Protocol):
     @idempotent
     def flush(self, timeout: float | None) -> None: ...
     def ping(self) -> None: ...
+    @idempotent
+    def compact(self, purge: bool) -> CompactReport: ...
     @idempotent
     def stats(self) -> "Stats": ...
     @idempotent

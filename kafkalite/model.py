@@ -4,7 +4,7 @@ These are plain data with Kafka's names. Offsets number the records of a partiti
 since the Unix epoch. A topic's serdes convert keys and values to and from bytes; `None` is Kafka's null.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
 
@@ -309,6 +309,23 @@ RawRecord = Record[bytes, Raw]
 
 RecordRow = tuple[str, int, int, int, Any, Any, tuple[tuple[str, bytes | None], ...]]
 """The fields of a `Record`, in order."""
+
+
+class CompactReport(NamedTuple):
+    """The result of a cleaning.
+
+    Attributes:
+        superseded: The number of records removed by compaction.
+        freed_bytes: The total size in bytes of the freed segments.
+        problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
+            that a continuous backup still needs. A purge is complete only if there are none.
+        expired: The number of records removed by retention.
+    """
+
+    superseded: int = 0
+    freed_bytes: int = 0
+    problems: Sequence[str] = ()
+    expired: int = 0
 
 
 class RowChange(NamedTuple):

@@ -33,8 +33,7 @@ from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, TopicSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import Position, Progress, Raw, Record, Until
-from kafkalite.storage.cleaner.cleaner import CompactReport
+from kafkalite.model import CompactReport, Position, Progress, Raw, Record, Until
 from kafkalite.storage.copy.backup import BackupReport
 from kafkalite.storage.repair.check import Report
 from kafkalite.system import lifecycle
@@ -628,7 +627,7 @@ class Store:
         """
         return await self._maintain(progress, lambda report: self._sync.backup(path, progress=report))
 
-    async def compact(self, *, progress: Progress | None = None) -> CompactReport:
+    async def compact(self, *, purge: bool = False, progress: Progress | None = None) -> CompactReport:
         """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
 
         Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
@@ -636,8 +635,11 @@ class Store:
         Canceling the task stops the cleaner at its next progress report. The next call continues from there.
 
         Args:
-            progress: Called in the event loop as `progress(done, total)`, counted in partitions. If it raises, cleaning
-                stops.
+            purge: Also erase all removed records from the store's files, on all replicas. This reads the whole store,
+                and rewrites the segments that hold such records. Afterward no removed value or header is in any of
+                these files, unless the result has `problems`. Removed keys may stay in the index until a `vacuum`.
+            progress: Called in the event loop as `progress(done, total)`, counted in partitions, and then for a
+                purge in segments. If it raises, cleaning stops. It is not called on a `kafka://` connection.
 
         Returns:
             The number of records removed by retention and by compaction, the bytes freed, and any problems found.
@@ -646,9 +648,10 @@ class Store:
             StoreBusyError: Another process is cleaning, checking or backing up the store.
             StoreFullError: The disk is full.
             StoreFailedError: A flush failed.
-            UnsupportedError: The store is a `kafka://` connection.
+            NotLeaderError: `purge` was passed for a replica's files. Connect through `kafka://` instead.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return await self._maintain(progress, lambda report: self._sync.compact(progress=report))
+        return await self._maintain(progress, lambda report: self._sync.compact(purge=purge, progress=report))
 
     async def _maintain(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
         """Run a maintenance operation in a thread. Its progress callback can stop it."""

@@ -26,7 +26,7 @@ from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, Sto
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.local.files import local_engine
-from kafkalite.model import Durability, Position, Raw, Record, Until
+from kafkalite.model import CompactReport, Durability, Position, Raw, Record, Until
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
@@ -40,7 +40,6 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
     from kafkalite.model import Progress
-    from kafkalite.storage.cleaner.cleaner import CompactReport
     from kafkalite.storage.copy.backup import BackupReport
     from kafkalite.storage.repair.check import Report
 
@@ -696,14 +695,17 @@ class Store:
 
         return backup(local_engine(self._backend, "backup()"), path, progress)
 
-    def compact(self, *, progress: "Progress | None" = None) -> "CompactReport":
+    def compact(self, *, purge: bool = False, progress: "Progress | None" = None) -> CompactReport:
         """Apply retention, compact topics and reclaim disk space now, instead of waiting for the background cleaner.
 
         Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
 
         Args:
-            progress: Called in this thread as `progress(done, total)`, counted in partitions. If it raises, cleaning
-                stops.
+            purge: Also erase all removed records from the store's files, on all replicas. This reads the whole store,
+                and rewrites the segments that hold such records. Afterward no removed value or header is in any of
+                these files, unless the result has `problems`. Removed keys may stay in the index until a `vacuum`.
+            progress: Called in this thread as `progress(done, total)`, counted in partitions, and then for a
+                purge in segments. If it raises, cleaning stops. It is not called on a `kafka://` connection.
 
         Returns:
             The number of records removed by retention and by compaction, the bytes freed, and any problems found.
@@ -712,10 +714,13 @@ class Store:
             StoreBusyError: Another process is cleaning, checking or backing up the store.
             StoreFullError: The disk is full.
             StoreFailedError: A flush failed.
-            UnsupportedError: The store is a `kafka://` connection.
+            NotLeaderError: `purge` was passed for a replica's files. Connect through `kafka://` instead.
+            UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.check_writable()
-        return cleaner_of(local_engine(self._backend, "compact()")).clean(force=True, progress=progress)
+        if self._backend.is_remote:
+            return self._backend.admin.compact(bool(purge))
+        return cleaner_of(engine_of(self)).compact(purge, progress)
 
     def close(self) -> None:
         """Flush and close the store, along with its producers and groups. Calling it again does nothing.

@@ -33,7 +33,7 @@ from kafkalite.local.cleaning import start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
-from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of
@@ -241,6 +241,9 @@ class LocalAdmin:
 
     def flush(self, timeout: float | None) -> None:
         self._engine.flush(timeout)
+
+    def compact(self, purge: bool) -> CompactReport:
+        return cleaner_of(self._engine).compact(purge)
 
     def stats(self) -> "Stats":
         from kafkalite.storage.stats import collect_stats

@@ -11,7 +11,8 @@
     DATA       leader    commits from a position on; the reply is ACK, once they are on disk
     PING       leader    nothing new; a position is the size of a segment to make room for. The reply is ACK
     BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as a heartbeat
-    ACK        follower  where its journal ends; its body is `FULL` if it has no such room, or `STALLED`
+    ACK        follower  where its journal ends; its body is `FULL` if it has no such room, or `STALLED`. In place of
+                         the published position it has the last purge that it has completed
     STATUS     anyone    requests a host's status; the reply is STATUS
     FORWARD    follower  who sent a client's request; DATA follows with the request, and the reply is DATA
 

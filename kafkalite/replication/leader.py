@@ -68,6 +68,7 @@ MAX_COPY_PAUSE: Final = 30.0
 """After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits for the followers."""
+PURGE_TIMEOUT: Final = 60.0
 HEARTBEAT_SECONDS: Final = 0.25
 """Seconds between two messages when there is nothing to send."""
 ANNOUNCE_SECONDS: Final = 0.002
@@ -186,6 +187,16 @@ class Leader:
         return OutcomeUnknownError(
             f"the commit was appended, and will be visible soon; this host could not write it into its index: {error}"
         )
+
+    def wait_for_purge(self, number: int) -> Sequence[str]:
+        """See `Leadership`."""
+
+        def late() -> list[_Peer]:
+            return [peer for peer in self.peers if peer.purged < number]
+
+        with self.changed:
+            self.changed.wait_for(lambda: self.ended or not any(peer.is_online for peer in late()), PURGE_TIMEOUT)
+        return [peer.member.name for peer in late()]
 
     def verify_leadership(self) -> None:
         """Return once it is known that no other host led when this call began. Raises `NotLeaderError`.
@@ -361,6 +372,8 @@ class _Peer:
         self.is_damaged = False
         self.state = b""
         """The body of its last ACK; empty if it can write."""
+        self.purged = 0
+        """The last purge that it has completed."""
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
@@ -562,7 +575,7 @@ class _Peer:
     def _check_ack(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
-        self.state = answer.body
+        self.state, self.purged = answer.body, answer.published
 
 
 def new_term() -> str:

@@ -320,7 +320,7 @@ class ReplicationNode:
                 elif message.kind == DATA and not self._append(message):
                     return
                 state = self._disk_state(message)
-                connection.send(Message(ACK, epoch, position=self._follower.end.position, body=state))
+                connection.send(Message(ACK, epoch, self.watchdog.purged, self._follower.end.position, state))
                 self._follower.publish(message.published)
                 if message.kind != BLOCKED:  # the time that this replica took is not the leader's silence
                     self._last_heartbeat = epoch, clock.monotonic()

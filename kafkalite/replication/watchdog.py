@@ -6,12 +6,15 @@ that does not succeed.
 
 It writes and flushes only at its start, after the process has tried to write to the journal, and until a failed attempt
 succeeds. So an idle replica leaves its disk alone, and a fault of that disk shows with the next commit.
+
+It also notices a purge in the journal, and has the cleaner do this replica's part of it.
 """
 
 import threading
 from typing import Final
 
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
+from kafkalite.storage.cleaner import purge
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.space import Priority
@@ -20,6 +23,7 @@ from kafkalite.system import clock
 CHECK_SECONDS: Final = 1.0
 CHECKS_AFTER_WORK: Final = 2
 """A follower writes a commit to its index after it has written it to the journal."""
+PURGE_RETRY_SECONDS: Final = 5.0
 STALL_SECONDS: Final = 6.0
 """A replica that has not been able to write for this long fails its health checks, and hands over if it leads."""
 
@@ -35,6 +39,9 @@ class Watchdog:
         self._error = ""
         self.refused_bytes = 0
         """The size of a segment that the leader has asked for in vain. A smaller one may still fit."""
+        self.purged = 0
+        """The last purge that this replica has completed."""
+        self._purge_at = 0.0
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="kafkalite-watchdog", daemon=True)
         self._thread.start()
@@ -70,12 +77,21 @@ class Watchdog:
                 raise StoreFullError(f"there is still no room for a segment of {size} bytes")
             self.refused_bytes = 0
 
+    def _check_purge(self, is_cleaning: threading.Lock) -> None:
+        wanted, self.purged = purge.progress_of(self._engine)
+        if wanted <= self.purged:
+            self._purge_at = 0.0
+        elif clock.monotonic() >= self._purge_at and is_cleaning.acquire(blocking=False):
+            self._purge_at = clock.monotonic() + PURGE_RETRY_SECONDS
+            cleaner_of(self._engine).start(then=is_cleaning.release)
+
     def _run(self) -> None:
         is_cleaning = threading.Lock()
         written, write_count, checks_left = 0, -1, 0
         while not self._closing.wait(CHECK_SECONDS):
             is_in_doubt, self._since = self._since is not None, self._since or clock.monotonic()
             try:
+                self._check_purge(is_cleaning)
                 before, written = written, self._engine.last_transaction()
                 if written != before:  # many short transactions in a row can keep this thread from the locks
                     self.record_progress()

@@ -16,6 +16,7 @@ value removes the fact. Keys and values are msgpack:
     ["user", name]        {mechanism: [salt, stored key, server key, iterations], …}: a user's credentials (`users`)
     ["acl", digest]       an access control list's entry (`acls`); ["restricted"] is set with the first entry
     ["quota", digest]     how many bytes a second a user or a client id may send and receive (`quotas`)
+    ["purge"]             a segment number: replicas erase the removed records before it (`cleaner.purge`)
     ["lost", id]          [[first offset, end offset], …]: lost to damage, and discarded by a repair (`salvage`)
 
 `rows` turns a batch of facts into rows of the index, the same way at a commit and at a rebuild. Each partition is a

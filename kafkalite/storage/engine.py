@@ -545,6 +545,17 @@ class Engine:
         write.holding(deadline.timeout(), self.announce_spare, number, size)
         self.hooks.on_new_segment()
 
+    def prepare_smallest(self) -> None:
+        """Replace the prepared segment by one of the minimum size, for a roll that no lack of room has caused."""
+
+        def replace() -> None:
+            number, write = segment.number_of(self.positions().tail) + 1, self.locks.write
+            if write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, 0):
+                size = self.prepare_segment(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING)
+                write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, size)
+
+        self.locks.spare.holding(DEFAULT_TIMEOUT, replace)
+
     def prepare_segment(self, number: int, least: int, most: int, priority: Priority) -> int:
         """Under SPARE: prepare a segment, as large as there is room for; return its size. Raises `StoreFullError`."""
         self.journal.remove([number])

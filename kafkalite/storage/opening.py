@@ -531,6 +531,18 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
     return found._replace(era=recovered.positions.era, era_segment=recovered.era_segment)
 
 
+def rebuild_sealed(place: Place) -> None:
+    """Derive the index of a closed store again, without a new era. If it is not sealed, the next opening does that."""
+    file = disk.OpenFile(disk.open_file(place.file, write=True))
+    found = superblock.read(file.fd, str(place.path))
+    _remove_index(place)
+    disk.unlink(place.checkpoint)
+    if found is not None and found.state is SuperblockState.SEALED:
+        _rebuild(place, file.fd, found._replace(copy=1))  # as for a replica, which leaves the journal as it is
+        seal = {"state": found.state, "tail": found.tail, "tail_chain": found.tail_chain}
+        superblock.write(file.fd, _next_superblock(place, file.fd, found, **seal, index_digest=_digest(place.index)))
+
+
 def _was_power_lost(place: Place, fd: int, found: Superblock) -> bool:
     """Return whether the index is untrusted only because the machine stopped. A deleted index needs a scan of the whole
     journal.

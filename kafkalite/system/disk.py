@@ -286,6 +286,17 @@ def is_zeros(fd: int, start: int, end: int) -> bool:
     return not any(read(fd, min(len(ZEROS), end - at), at).strip(b"\0") for at in range(start, end, len(ZEROS)))
 
 
+def erase(fd: int, start: int, end: int) -> bool:
+    """Zero [start, end), without filling its holes; return whether it had other bytes."""
+    changed = False
+    for at in range(start, end, len(ZEROS)):
+        data = read(fd, min(len(ZEROS), end - at), at)
+        if data != ZEROS[: len(data)]:
+            fill_with_zeros(fd, at + len(data) - len(data.lstrip(b"\0")), at + len(data.rstrip(b"\0")))
+            changed = True
+    return changed
+
+
 def reserve(fd: int, start: int, end: int) -> None:
     """Allocate disk space for [start, end) without writing it. It reads as zeros."""
     step("reserve")

@@ -56,7 +56,7 @@ def used(store: kafkalite.Store) -> int:
 def bound(store: kafkalite.Store) -> float:
     """What the store may take: live bytes by the ratio, three segments, three times the index."""
     settings, engine = store.settings, engine_of(store)
-    usage = segment_space._usage(engine, engine.positions().tail >> 32)
+    usage = segment_space.usage_before(engine, engine.positions().tail >> 32)
     live = sum(usage.live.values()) + sum(len(segments) for segments in usage.internal.values()) * KIB
     index = disk.used_bytes(engine.current_location().index)
     return float(live / settings["cleaner_min_live_ratio"] + 3 * settings["segment_bytes"] + 3 * index)

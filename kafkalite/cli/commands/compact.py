@@ -9,17 +9,22 @@ from kafkalite.cli.output import print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
 
 
-@click.command(cls=StoreCommand, epilog=examples("kafkalite compact shop.klite"))
+@click.command(
+    cls=StoreCommand, epilog=examples("kafkalite compact shop.klite", "kafkalite compact shop.klite --purge")
+)
 @store_argument
+@click.option("--purge", is_flag=True, help="Also erase removed records from the files, on all replicas.")
 @json_option
-def compact(store: str, *, as_json: bool) -> None:
+def compact(store: str, *, purge: bool, as_json: bool) -> None:
     """Clean the store now: apply retention and compaction, and free disk space.
 
     Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
     Applications that use such topics also do this periodically. Other processes may keep using the store.
+
+    A purge is complete if the exit status is 0: no removed value or header is left in any file of the store.
     """
     with open_store(store, write=True) as opened, progress_callback(f"compacting {store}", "items") as on_progress:
-        done = opened.compact(progress=on_progress)
+        done = opened.compact(purge=purge, progress=on_progress)
     if as_json:
         print_json(done._asdict())
     else:

@@ -1,4 +1,4 @@
-"""`kafkalite vacuum`: shrink a store's file to the size of its contents."""
+"""`kafkalite vacuum`: erase removed records, and shrink a store to the size of its contents."""
 
 import rich_click as click
 
@@ -14,12 +14,12 @@ from kafkalite.cli.progress_bar import progress_callback
 @store_argument
 @json_option
 def vacuum(store: str, *, as_json: bool) -> None:
-    """Shrink a store's file to the size of its contents. No process may have the store open.
+    """Erase removed records and their keys, and shrink the store. No process may have the store open.
 
-    A single file reuses the space of removed records, but it keeps the greatest length that it ever had. This command
-    writes a new file and replaces the old one. A directory store needs no vacuum.
+    This does what `kafkalite compact --purge` does, and rebuilds the index. A single file keeps the greatest length
+    that it ever had, so this command also replaces it by a shorter one.
     """
-    with progress_callback(f"reading {store}", "bytes") as on_progress:
+    with progress_callback(f"vacuuming {store}", "bytes") as on_progress:
         report = kafkalite.vacuum(store, progress=on_progress)
     if as_json:
         print_json(report._asdict())

@@ -13,7 +13,7 @@ from kafkalite.common.acls import sorted_acls
 from kafkalite.common.credentials import ITERATIONS
 from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
-from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
+from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMember, GroupPartition
 from kafkalite.remote.failure import failure, unsupported
 from kafkalite.remote.kafka.cluster import KafkaCluster
 from kafkalite.remote.kafka.reader import PartitionKey
@@ -59,6 +59,9 @@ class KafkaAdmin:
 
     def flush(self, timeout: float | None) -> None:
         raise unsupported("flush()", "all in-sync replicas have every acknowledged record, so omit the call")
+
+    def compact(self, purge: bool) -> CompactReport:
+        raise unsupported("compact()", "its brokers clean their logs by themselves, and cannot be told to purge them")
 
     def stats(self) -> Stats:
         partitions = self.partition_stats(())

@@ -11,7 +11,7 @@ from typing import Any, Final
 from kafkalite.backend import Admin, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import StorePermissionError
-from kafkalite.model import Acl, GroupInfo
+from kafkalite.model import Acl, CompactReport, GroupInfo
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.remote.kafka.admin import KafkaAdmin
@@ -125,6 +125,13 @@ class ServerAdmin:
 
     def flush(self, timeout: float | None) -> None:
         extensions.call(self._connection, Admin.flush, None, timeout=timeout)
+
+    def compact(self, purge: bool) -> CompactReport:
+        self.ping()  # fails in time if the server is down
+        report = extensions.call(
+            self._connection, Admin.compact, purge, timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS
+        )
+        return report._replace(problems=tuple(report.problems))
 
     def ping(self) -> None:
         self._kafka.ping()

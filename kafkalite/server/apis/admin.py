@@ -247,6 +247,8 @@ _ROWS: Final = (
     Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), MAINTENANCE,
            lambda call, settings: call.broker.store.alter(config=settings)),
     Method(Admin.flush, _may_write, MAINTENANCE, lambda call, _: call.broker.engine.flush()),
+    Method(Admin.compact, _needs("ALTER", "CLUSTER"), MAINTENANCE,
+           lambda call, purge: call.broker.store.compact(purge=purge)),
     Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
     Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
     Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),

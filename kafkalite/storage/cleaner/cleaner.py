@@ -20,6 +20,8 @@ partitions nor later cleanings.
 
 In a replicated store the leader's cleaner appends. The followers receive its records, and free their own space.
 
+A cleaning that a user asks for may also erase the removed records from the files (`purge`).
+
 CLEANER allows one cleaning at a time, and none while a process reads the whole journal (`check`, `backup`). WRITE is
 held for one small transaction at a time.
 """
@@ -28,10 +30,10 @@ import contextlib
 import threading
 import weakref
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice, takewhile
-from typing import Final, NamedTuple
+from typing import Final
 
 import lmdb
 import msgpack
@@ -48,10 +50,10 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.log import log
-from kafkalite.model import Progress
+from kafkalite.model import CompactReport, Progress
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.cleaner import changed_logs, compaction, published
+from kafkalite.storage.cleaner import changed_logs, compaction, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits
 from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
@@ -74,25 +76,6 @@ SMALL_TABLE_ROWS: Final = 100
 WARNING_PERIOD_MS: Final = 86_400_000
 """The period for the sweeps that find groups whose unread records were removed."""
 SWEPT: Final = ledger.MEMOS + b"swept"
-
-
-# A store
-
-
-class CompactReport(NamedTuple):
-    """The result of a cleaning.
-
-    Attributes:
-        superseded: The number of records removed by compaction.
-        freed_bytes: The total size in bytes of the freed segments.
-        problems: The partitions that were not cleaned completely, for example because a batch was unreadable.
-        expired: The number of records removed by retention.
-    """
-
-    superseded: int = 0
-    freed_bytes: int = 0
-    problems: Sequence[str] = ()
-    expired: int = 0
 
 
 class Cleaner:
@@ -211,13 +194,14 @@ class Cleaner:
         *,
         force: bool = False,
         is_short: bool = False,
+        purges: bool = False,
         progress: Progress | None = None,
     ) -> CompactReport:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
         With `force`, also compact logs with few new records. If space `is_short`, also remove the checkpoint, and move
-        batches for a small gain. Raises `StoreBusyError` if another process cleans, or reads the whole journal, until
-        the timeout.
+        batches for a small gain. If it `purges`, also erase the bytes of removed records (`purge`). Raises
+        `StoreBusyError` if another process cleans, or reads the whole journal, until the timeout.
         """
         engine = self._engine()
         if engine is None:
@@ -244,12 +228,26 @@ class Cleaner:
                     if not gain or engine.space.room(Priority.FREEING) <= room:
                         raise
             freed += self._free(engine, is_short=is_short)
+            if purges or purge.is_pending(engine):
+                work = purge.Purge(engine, partial(self._free, engine))
+                (partial(work.run, progress) if purges else work.follow)()
+                freed, report = freed + work.freed, report._replace(problems=(*report.problems, *work.problems))
             self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
             self.cleaned_ms = started_ms
             if engine.positions().tail != last_tail:
                 with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
                     engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
         return report._replace(freed_bytes=freed)
+
+    def compact(self, purges: bool, progress: Progress | None = None) -> CompactReport:
+        """Clean because a user has asked for it. A purge then waits for the other replicas."""
+        report = self.clean(force=True, purges=purges, progress=progress)
+        if purges and (engine := self._engine()):
+            engine.prepare_later()  # and a new checkpoint, if one is due
+            if leadership := engine.committer.leadership:
+                late = leadership.wait_for_purge(purge.progress_of(engine)[0])
+                return report._replace(problems=(*report.problems, *map(purge.LATE_HOST.format, late)))
+        return report
 
     @contextlib.contextmanager
     def _locked(self, engine: Engine, timeout: float) -> Iterator[None]:

@@ -38,6 +38,7 @@ from kafkalite.config import KIB, MIB
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records import batch, compression, control, native
 from kafkalite.formats.records.envelope import (
+    CODEC_BITS,
     DELETE_HORIZON,
     HEADER_SIZE,
     LOG_APPEND_TIME,
@@ -295,6 +296,17 @@ def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> by
         offset_deltas=[offset - base_offset for offset in offsets],
         codec=codec,
     ).payload
+
+
+def with_records(envelope: Envelope, columns: Columns) -> SealedBatch:
+    """Return a batch that has only some of its records. Its offsets, producer and transaction stay the same."""
+    codec = compression.ZSTD if envelope.codec else compression.NONE
+    attributes = envelope.attributes & ~CODEC_BITS | codec | (0 if columns.offsets else DELETE_HORIZON)
+    return seal(
+        _payload(columns, envelope.base_offset, envelope.base_timestamp, codec),
+        len(columns.offsets), envelope.base_timestamp, envelope.max_timestamp, attributes, envelope.last_offset_delta,
+        envelope.producer_id, envelope.producer_epoch, envelope.base_sequence,
+    )  # fmt: skip
 
 
 def compacted(log_id: int, rests: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES) -> Iterator[Copy]:

@@ -73,6 +73,10 @@ class SegmentUsage(NamedTuple):
     internal: Mapping[int, Collection[int]]
     """For each internal log, the segments with batches of it, among those that are not in `live`."""
 
+    def dead(self) -> set[int]:
+        """Return the segments without a live batch."""
+        return self.sizes.keys() - self.live.keys() - set[int]().union(*self.internal.values())
+
 
 class FreedSpace(NamedTuple):
     """What became of the space of the segments without live batches, in bytes."""
@@ -142,7 +146,7 @@ def squeeze_segments(engine: Engine) -> FreedSpace:
             break
     for log_id in range(CATALOG_LOG + 1, FIRST_USER_LOG) if not engine.is_following else ():
         if (totals := _totals(engine, log_id)).size > segment.FIRST_SIZE:
-            most = sum(_record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
+            most = sum(record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
             with contextlib.suppress(StoreFullError, CorruptRecordError):
                 while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
                     freed += free_segments(engine, is_short=True).freed
@@ -174,21 +178,21 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     with engine.reading, engine.snapshot() as transaction:
         if not is_short and index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
             return FreedSpace()
-    usage, is_complete = _usage(engine, end), True
+    usage, is_complete = usage_before(engine, end), True
     if not engine.is_following:
         ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
         moving = worth_moving(usage.sizes, usage.live, ratio, engine.space.segment_limit() if is_short else None)
         if moving:
-            is_complete = _relocate(engine, {number: usage.live[number] for number in moving})
-            usage = _usage(engine, end)
+            is_complete = relocate(engine, {number: usage.live[number] for number in moving})
+            usage = usage_before(engine, end)
         states = {log_id: _state_size(engine, log_id) for log_id in usage.internal}
         rewritten = worth_rewriting(usage, states)
         for log_id in rewritten:
-            is_complete &= _rewrite(engine, log_id, states[log_id])
+            is_complete &= rewrite(engine, log_id, states[log_id])
         if moving or rewritten:
             changed_logs.update(engine)
-            usage = _usage(engine, end)
-    dead = usage.sizes.keys() - usage.live.keys() - set[int]().union(*usage.internal.values())
+            usage = usage_before(engine, end)
+    dead = usage.dead()
     retained, space = set[int](), FreedSpace()
     if dead:
         sizes = {number: usage.sizes[number] for number in dead}
@@ -214,7 +218,7 @@ def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
     return b"%d %d %d" % (end, index.log_end(transaction, CATALOG_LOG)[0], engine.is_following)
 
 
-def _usage(engine: Engine, end: int) -> SegmentUsage:
+def usage_before(engine: Engine, end: int) -> SegmentUsage:
     """Return the usage of the segments before `end`, by the batches that the ledger has counted."""
     sizes = {
         index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0]
@@ -251,7 +255,7 @@ def _room_to_copy(engine: Engine) -> int:
     return room - segment.FIRST_SIZE
 
 
-def _relocate(engine: Engine, live: Mapping[int, int]) -> bool:
+def relocate(engine: Engine, live: Mapping[int, int]) -> bool:
     """Move batches out of segments, given with their live bytes; return False if there is no room for all of them."""
     numbers = sorted(live, key=live.__getitem__)
     count = bisect_right([*accumulate(live[number] for number in numbers)], _room_to_copy(engine))
@@ -306,7 +310,7 @@ def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
         return ledger.totals(transaction, log_id)
 
 
-def _record_sizes(engine: Engine, log_id: int) -> list[int]:
+def record_sizes(engine: Engine, log_id: int) -> list[int]:
     rows = (row for table in _state_tables(log_id) for row in published.table(engine, table))
     return [len(key) + len(value) + RECORD_OVERHEAD for key, value in rows]
 
@@ -348,14 +352,14 @@ def _state_size(engine: Engine, log_id: int) -> int:
     known = _totals(engine, log_id)
     if known.end < known.state[1]:
         return known.state[0]
-    sizes = _record_sizes(engine, log_id)
+    sizes = record_sizes(engine, log_id)
     if len(sizes) > SMALL_STATE_ROWS:
         save = partial(ledger.set_totals, log_id=log_id, state=(sum(sizes), known.end + len(sizes) // 8))
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
     return sum(sizes)
 
 
-def _rewrite(engine: Engine, log_id: int, size: int) -> bool:
+def rewrite(engine: Engine, log_id: int, size: int) -> bool:
     """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that.
 
     A rewrite that stops early frees nothing, and large records may fill only half of each segment.

@@ -393,7 +393,7 @@ class Index:
             count: int = transaction.stat()["entries"]
             return count
 
-    def _readers(self) -> list[ReadTransaction]:
+    def readers(self) -> list[ReadTransaction]:
         """Return the read transactions of all processes."""
         rows = [line.split() for line in self.env.readers().splitlines()[1:]]
         return [ReadTransaction(int(pid), int(number)) for pid, _, number in rows if number != "-"]
@@ -414,7 +414,7 @@ class Index:
 
     def old_readers(self, number: int) -> list[ReadTransaction]:
         """Return the readers that have kept pages from reuse for long, as of transaction `number`. Under WRITE."""
-        return [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
+        return [reader for reader in self.readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
 
     def wait_for_reader(self, reader: ReadTransaction, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
@@ -426,7 +426,7 @@ class Index:
                 if self.is_closed:
                     raise self._closed()
                 self.env.reader_check()
-                if reader not in self._readers() or not disk.is_stopped(reader.pid):
+                if reader not in self.readers() or not disk.is_stopped(reader.pid):
                     return
             if deadline.passed():
                 raise StoreBusyError(problem)

@@ -1,20 +1,26 @@
-"""Vacuum: shrink a single-file store to the size of its contents.
+"""Vacuum: purge a closed store (`storage.cleaner.purge`), shrink it if it is a single file, and rebuild its index.
 
-The ranges of freed segments are reused, but the file never gets shorter. A vacuum writes what was not removed
-into a new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
+A single file reuses the ranges of freed segments, but never gets shorter. A vacuum writes what was not removed into a
+new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
 one (`storage.journal.replacement`), which is then removed. After a kill, the next process finds one of the two in
 place. If that is the old one, the next vacuum removes NAME.replacing.
 """
 
+import contextlib
 import os
+from collections import deque
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from kafkalite.errors import CorruptRecordError
+from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.model import Progress
-from kafkalite.storage.engine import open_engine
+from kafkalite.storage import opening, recovery
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index.stale_rows import StaleRows
-from kafkalite.storage.journal import replacement, segment
+from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place, place_at
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.repair import repair
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
@@ -25,7 +31,7 @@ class VacuumReport(NamedTuple):
     """The result of a vacuum.
 
     Attributes:
-        bytes_before: The length of the store's file before the vacuum, in bytes.
+        bytes_before: The length of the store's file before the vacuum, in bytes. For a directory, that of all segments.
         bytes_after: Its length afterward, in bytes.
     """
 
@@ -34,50 +40,92 @@ class VacuumReport(NamedTuple):
 
 
 def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) -> VacuumReport:
-    """Shrink a single-file store to the size of its contents. No process may have the store open.
+    """Erase removed records and their keys, and shrink the store. No process may have the store open.
 
-    A directory store never needs this, because the cleaner deletes its unused files.
+    This does what `store.compact(purge=True)` does, including retention and compaction, and then rebuilds the index. A
+    single file is also replaced by a shorter one, if possible.
 
     Args:
-        path: The store's file.
-        progress: Called in this thread as `progress(done, total)`, counted in bytes.
+        path: The store's file or directory.
+        progress: Called in this thread as `progress(done, total)` while a single file is copied, counted in bytes.
 
     Returns:
-        The file's length before and after.
+        The store's length before and after.
 
     Raises:
         StoreBusyError: A process has the store open.
         StoreNotFoundError: There is no store at `path`.
         NotAStoreError: `path` is not a kafkalite store.
+        NotLeaderError: The store is a replica.
         CorruptRecordError: The store is damaged. It is left unchanged.
-        StoreFullError: There is not enough space for the new file.
+        StoreFailedError: Removed records are left, for example because a continuous backup still needs them.
+        StoreFullError: There is not enough space for the copies.
         StorePermissionError: This user may not write to the store.
     """
     place = replacement.locate(path)
     repair.check_is_store(place)
-    before = disk.path_size(place.file)
-    if place.is_directory:
-        return VacuumReport(before, before)
-    removed = _removed(place)
+    with repair.exclusive_access(place):
+        before = _length(place)
+    try:
+        problems = _purge(place)
+    except StoreFullError:
+        if place.is_directory or not _shrink(place, progress):
+            raise
+        problems = _purge(place)
+    is_replaced = not place.is_directory and _shrink(place, progress)
+    try:
+        with repair.exclusive_access(place):
+            opening.rebuild_sealed(place)
+    except StoreBusyError:
+        if not is_replaced:  # otherwise the process that was faster has built a new index
+            raise
+    if problems:
+        raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(problems)}")
+    return VacuumReport(before, _length(place))
+
+
+def _length(place: Place) -> int:
+    return sum(map(disk.path_size, place.path.glob("*.segment") if place.is_directory else [place.file]))
+
+
+def _opened(place: Place) -> contextlib.closing[Engine]:
+    """Open a store. That also flushes its last records, and finds the journal's end."""
+    return contextlib.closing(open_engine(place.path, create=False, read_only=False, durability=None, settings={}))
+
+
+def _purge(place: Place) -> Sequence[str]:
+    """Purge a store, unless it is damaged; return the problems."""
+    with _opened(place) as engine:
+        if engine.is_following:
+            raise NotLeaderError(
+                f"{place.path} is a replica, which only its leader may change: run `kafkalite compact --purge` on the "
+                f"cluster's URL. To rebuild this replica's index, stop its host and delete {place.index}"
+            )
+        now = engine.positions()
+        try:
+            path = recovery.whole_path(engine.journal, now.tail)
+            deque(recovery.JournalScan(engine.journal, path, JournalEnd(now.tail, now.chain)).frames(), 0)
+        except CorruptRecordError as error:
+            raise _damaged(place, error) from error
+        return cleaner_of(engine).clean(force=True, purges=True).problems
+
+
+def _damaged(place: Place, problem: object) -> CorruptRecordError:
+    return CorruptRecordError(f"{place.path} is damaged: {problem}: repair it first")
+
+
+def _shrink(place: Place, progress: Progress | None) -> bool:
+    """Replace a single file by a copy of its contents, if that is shorter; return whether it is."""
+    with _opened(place) as engine, engine.reading, engine.snapshot() as transaction:
+        removed = StaleRows(transaction)
     with repair.exclusive_access(place) as release, repair.new_store(place) as work:
         replacement.remove_vacuumed(place)
         _rewrite(place, work, Salvage(place, progress=progress), removed)
-        if disk.path_size(work.file) + segment.FIRST_SIZE >= before:  # its first opening adds a segment
+        if is_shorter := disk.path_size(work.file) < disk.path_size(place.file):
+            replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
+        else:
             repair.remove(work)
-            return VacuumReport(before, before)
-        replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
-    repair.open_once(place)
-    return VacuumReport(before, disk.path_size(place.file))
-
-
-def _removed(place: Place) -> StaleRows:
-    """Return what was removed from a store. Opening it also flushes its last records, and finds the journal's end."""
-    engine = open_engine(place.path, create=False, read_only=False, durability=None, settings={})
-    try:
-        with engine.reading, engine.snapshot() as transaction:
-            return StaleRows(transaction)
-    finally:
-        engine.close()
+    return is_shorter
 
 
 def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows) -> None:
@@ -90,5 +138,5 @@ def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows) ->
     repair.build(work, salvage, is_live)
     problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
     if problems:
-        raise CorruptRecordError(f"{place.path} is damaged: {problems[0]}; nothing was changed: repair it first")
+        raise _damaged(place, problems[0])
     repair.verify_new_store(work)

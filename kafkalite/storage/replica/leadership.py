@@ -36,6 +36,9 @@ class Leadership(Protocol):
     def fail(self, error: BaseException) -> OutcomeUnknownError:
         """Step down because a confirmed commit could not be indexed, so that the next leader indexes it."""
 
+    def wait_for_purge(self, number: int) -> Sequence[str]:
+        """Wait for the followers' part of a purge, without WRITE; return the hosts that have not done it in time."""
+
 
 class NotLeader:
     """The leadership of a process that does not lead: it refuses every append."""
@@ -61,6 +64,9 @@ class NotLeader:
 
     def fail(self, error: BaseException) -> OutcomeUnknownError:
         raise AssertionError("an append was not refused") from error
+
+    def wait_for_purge(self, number: int) -> Sequence[str]:
+        raise NotLeaderError(f"this host stopped leading during purge {number}: try again")
 
 
 def read_leader(run: Path) -> str:

@@ -137,10 +137,26 @@ def test_a_local_store_has_operations_on_files(store: kafkalite.Store, tmp_path:
     assert kafkalite.check(store.backup(tmp_path / "backup.klite").path).ok
 
 
+@only(*LOCAL, *SERVERS)
+def test_a_store_is_compacted_and_purged_on_request(store: kafkalite.Store) -> None:
+    table = store.topic("table", cleanup_policy="compact")
+    table.append_many([b"old", b"new"], keys=[b"k", b"k"])
+    report = store.compact(purge=True)
+    assert report.problems == ()
+    assert report.freed_bytes > 0
+    assert [record.value for record in table.read()] == [b"new"]
+
+
+@only(*CLUSTERS)
+def test_apache_kafka_cannot_be_told_to_purge(store: kafkalite.Store) -> None:
+    with pytest.raises(UnsupportedError, match="cannot be told to purge"):
+        store.compact(purge=True)
+
+
 @only(*SERVERS, *CLUSTERS)
 def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy.klite"
-    calls = [store.check, store.compact, partial(store.backup, copy)]
+    calls = [store.check, partial(store.backup, copy)]
     for call in calls:
         with pytest.raises(UnsupportedError, match="works on the files of a store"):
             call()

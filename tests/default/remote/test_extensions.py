@@ -364,6 +364,7 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Admin.settings, ()),
         (Admin.alter, ({"flush_interval_ms": 7},)),
         (Admin.flush, (None,)),
+        (Admin.compact, (True,)),
         (Admin.stats, ()),
         (Admin.brokers, ()),
         (Admin.partition_stats, (["other"],)),

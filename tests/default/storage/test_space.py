@@ -323,7 +323,7 @@ def test_the_cleaner_begins_no_rewrite_that_it_cannot_finish(store: kafkalite.St
     for extra in range(0, BOUND, MIB // 8):
         store.alter(max_store_bytes=max(BOUND, engine.space.used_bytes() + extra))
         before = engine.read(Snapshot.log_end_offset, DELAYED_LOG)
-        if segment_space._rewrite(engine, DELAYED_LOG, segment_space._state_size(engine, DELAYED_LOG)):
+        if segment_space.rewrite(engine, DELAYED_LOG, segment_space._state_size(engine, DELAYED_LOG)):
             return
         assert engine.read(Snapshot.log_end_offset, DELAYED_LOG) == before
     pytest.fail("there never was enough room")

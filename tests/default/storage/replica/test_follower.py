@@ -63,6 +63,9 @@ class Leader:
         self.engine.follow()
         return OutcomeUnknownError(str(error))
 
+    def wait_for_purge(self, number: int) -> Sequence[str]:
+        return ()
+
     def ship(self) -> None:
         journal = self.engine.journal
         for follower in self.followers:

@@ -1,0 +1,237 @@
+"""Purge: erase the bytes of removed records from all files of a store, while it is in use.
+
+A removal only makes records unreadable. After a forced cleaning, and under CLEANER, a purge does this:
+
+    1  replaces each batch that a log's start lies in by a copy without the earlier records
+    2  begins a new segment, so that all removed records lie before it
+    3  rewrites the log of delayed records, unless all its records are still pending
+    4  finds the earlier segments with dead frames of that log or of a topic, moves their live batches, and frees them.
+       The other internal logs have no users' records; they are rewritten only to empty such a segment
+    5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
+       segments that are off the path, the checkpoint, unfinished copies, and the unused space of the index
+
+Steps 1 to 4 are ordinary commits, so a purge can be stopped anywhere. The next one does what is left.
+
+In a replicated store, the leader then appends the fact `["purge"]`, with the number of the segment of step 2. Each
+replica that finds it, however much later, frees its own segments and does step 5. Then it records that number in its
+index, and reports it to the leader (`replication.watchdog`).
+"""
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import Final
+
+import msgpack
+
+from kafkalite.common.operation import Append
+from kafkalite.errors import CorruptRecordError, StoreBusyError, StoreFullError, UnsupportedError
+from kafkalite.formats.records import batch, native
+from kafkalite.log import log
+from kafkalite.model import Progress
+from kafkalite.storage import catalog
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
+from kafkalite.storage.commit import Copy, Relocation, Rewrite
+from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
+from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.index import checkpoint, index, ledger, unused_space
+from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.journal import frame, segment, upload_state
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import clock, disk
+from kafkalite.system.clock import Deadline
+
+FACT: Final = ("purge",)
+PURGED: Final = ledger.MEMOS + b"purged"
+PATIENCE_SECONDS: Final = 10.0
+"""How long to wait for a continuous backup to upload the dead segments, and for a long read of the index to end."""
+PAUSE_SECONDS: Final = 0.25
+LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
+
+
+def progress_of(engine: Engine) -> tuple[int, int]:
+    """Return the last purge of a replicated store, and the last one that this replica has completed; 0 for none."""
+    with engine.reading, engine.snapshot() as transaction:
+        return ledger.memo(transaction, index.CATALOG + msgpack.packb(FACT)) or 0, ledger.memo(transaction, PURGED) or 0
+
+
+def is_pending(engine: Engine) -> bool:
+    """Return whether this replica has yet to do its part of a purge."""
+    wanted, done = progress_of(engine)
+    return bool(engine.replica.id) and wanted > done
+
+
+class Purge:
+    """One purge. `free` frees the dead segments, and returns their size."""
+
+    def __init__(self, engine: Engine, free: Callable[[], int]) -> None:
+        self._engine = engine
+        self._free = free
+        self.freed = 0
+        self.problems: list[str] = []
+        """Where removed records are left."""
+
+    def run(self, progress: Progress | None) -> None:
+        """Do all steps. Raises `StoreFullError`, and `NotLeaderError` on a follower."""
+        engine = self._engine
+        if engine.committer.leadership is not None:
+            engine.committer.leadership.check()
+        checkpoint.remove(engine.current_location())  # first, because that makes room
+        for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
+            self._trim(index.LOG_KEY.unpack(key)[1], index.LOG_ROW.unpack(value)[0])
+        end = self._roll()
+        with engine.reading, engine.snapshot() as transaction:
+            count = index.log_end(transaction, DELAYED_LOG)[0] - index.log_bounds(transaction, DELAYED_LOG)[0]
+            pending = sum(1 for _ in index.rows(transaction, index.STATE + bytes([DELAYED_LOG])))
+        if count > pending:
+            self._rewrite([DELAYED_LOG])
+        self._empty_segments(end, progress or (lambda _done, _total: None))
+        if engine.replica.id:
+            engine.append([Append(CATALOG_LOG, catalog.batch_of([(FACT, end)]))])
+        self._finish(end, Deadline(PATIENCE_SECONDS))
+
+    def follow(self) -> None:
+        """Do a replica's part."""
+        self._finish(progress_of(self._engine)[0], Deadline(0))
+        for problem in self.problems:
+            log().warning("%s is not purged yet: %s", self._engine.place.path, problem)
+
+    # The journal
+
+    def _trim(self, log_id: int, start: int) -> None:
+        engine = self._engine
+        if (row := next(published.forward(engine, log_id), None)) is None:
+            return
+        try:
+            envelope, columns = batch.decode(published.read(engine, log_id, row))
+        except (CorruptRecordError, UnsupportedError) as error:
+            self.problems.append(f"the first batch of log {log_id} may still have removed records: {error}")
+            return
+        if first := bisect_left(columns.offsets, start):
+            rest = compaction.with_records(envelope, native.pick(columns, range(first, envelope.count)))
+            copy = Copy(log_id, rest, envelope.base_offset, envelope.leader_epoch, [row])
+            engine.commit(Relocation([copy], frees=True), waits=False)
+
+    def _roll(self) -> int:
+        """Begin a new segment, with a record that changes nothing; return its number."""
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
+            return [Append(CATALOG_LOG, catalog.batch_of([(("next_log",), next_log)]))]
+
+        self._engine.prepare_smallest()
+        end = segment.number_of(self._engine.commit(Rewrite(decide, rolls=True)).end)
+        self._engine.flush()
+        return end
+
+    def _rewrite(self, log_ids: Collection[int]) -> None:
+        for log_id in log_ids:
+            if not segment_space.rewrite(self._engine, log_id, sum(segment_space.record_sizes(self._engine, log_id))):
+                raise _full()
+
+    def _empty_segments(self, end: int, progress: Progress) -> None:
+        """Move the live batches out of the segments before `end` that have removed records, the emptiest first."""
+        engine = self._engine
+        changed_logs.update(engine)
+        parts = [part for part in parts_of(engine.journal, engine.positions()) if part.header.number < end]
+        chosen: dict[int, int] = {}
+        for done, part in enumerate(parts):
+            progress(done, 2 * len(parts))
+            live = self._live(part.header.number)
+            if self._stored(part) != sum(size for log_id, size in live.items() if _has_records(log_id)):
+                chosen[part.header.number] = live.total()
+        self._rewrite({log_id for number in chosen for log_id in self._live(number) if log_id < FIRST_USER_LOG})
+        for done, number in enumerate(sorted(chosen, key=chosen.__getitem__), 2 * len(parts) - len(chosen)):
+            progress(done, 2 * len(parts))
+            self.freed += self._free()
+            if (size := self._live(number).total()) and not segment_space.relocate(engine, {number: size}):
+                raise _full()
+        progress(2 * len(parts), 2 * len(parts))
+        changed_logs.update(engine)
+        if damaged := list(filter(self._live, chosen)):
+            self.problems.append(f"segments {damaged} have damaged batches: run `kafkalite repair`, then purge again")
+
+    def _live(self, number: int) -> Counter[int]:
+        """Return the bytes of a segment's live frames, by log."""
+        live = Counter[int]()
+        for key, value in published.table(self._engine, ledger.key_of(ledger.SHARES, number)):
+            live[ledger.SHARE_KEY.unpack(key)[2]] += ledger.SHARE_ROW.unpack(value)[0]
+        return live
+
+    def _stored(self, part: SegmentToCopy) -> int | None:
+        """Return the bytes of a segment's frames with users' records, live or dead; None if it is damaged."""
+        size, at, end = 0, part.header.start, segment.position_of(part.header.number, part.end)
+        for found in self._engine.journal.frames(at, part.header.checksum, end):
+            at = found.end
+            size += at - found.position if found.kind == frame.BATCH and _has_records(found.log_id) else 0
+        return size if at == end else None
+
+    # This replica's own files
+
+    def _finish(self, end: int, deadline: Deadline) -> None:
+        engine, place = self._engine, self._engine.current_location()
+        self.freed += self._free()
+        while (dead := segment_space.usage_before(engine, end).dead()) and not deadline.passed():
+            clock.sleep(PAUSE_SECONDS)
+            self.freed += self._free()
+        if needed := upload_state.retained(place, engine.journal.store_id, dict.fromkeys(dead, 0)):
+            self.problems.append(
+                f"a continuous backup still needs segments {sorted(needed)}: purge again once it has uploaded them. "
+                "If it is no longer used, delete the store's index-upload file"
+            )
+        if dead - needed:
+            self.problems.append(f"another process has segments {sorted(dead - needed)} mapped: purge again later")
+        engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
+        checkpoint.remove(place)
+        if disk.exists(place.replacement):  # of a vacuum or a repair that was killed
+            disk.remove_tree(place.replacement)
+            disk.flush_directory(place.path.parent)
+        engine.locks.write.holding(DEFAULT_TIMEOUT, disk.unlink, place.new_index)
+        disk.flush_directory(place.directory)
+        self._erase_index()
+        if engine.replica.id and not dead:
+            engine.locks.write.holding(
+                DEFAULT_TIMEOUT, engine.index.write, index.put_rows, [(PURGED, msgpack.packb(end))]
+            )
+
+    def _erase_leftovers(self) -> None:
+        """Zero the rest of each finished segment, and remove those that the index does not know. Under SPARE."""
+        engine = self._engine
+        *parts, last = parts_of(engine.journal, engine.positions())
+        known = {index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)}
+        sizes = {one.number: one.size for one in engine.journal.segments.extents() if one.number < last.header.number}
+        if pinned := engine.journal.remove(sizes.keys() - known):
+            raise StoreBusyError(f"another process has segments {sorted(pinned)} mapped: try again")
+        for header, end in parts:
+            fd, start, _held = engine.journal.segments.open(header.number, write=True)
+            with disk.translated(f"cannot write segment {header.number}"):
+                if disk.erase(fd, start + end, start + sizes[header.number]):
+                    disk.flush(fd)
+
+    def _erase_index(self) -> None:
+        """The only values in the index are those of scheduled records."""
+        engine, deadline = self._engine, Deadline(PATIENCE_SECONDS)
+        while engine.read(lambda snapshot: snapshot.log_end_offset(DELAYED_LOG)):
+            try:
+                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, unused_space.erase, engine.index)
+            except StoreBusyError:
+                if deadline.passed():
+                    raise
+                clock.sleep(index.READER_SECONDS)  # appends were blocked for as long
+            else:
+                file = engine.index.map.file()
+                with disk.translated(f"cannot flush {engine.index.path}"):
+                    return disk.flush(file.fd)
+        return None
+
+
+def _has_records(log_id: int) -> bool:
+    return log_id >= FIRST_USER_LOG or log_id == DELAYED_LOG
+
+
+def _full() -> StoreFullError:
+    return StoreFullError(
+        "there is no room for the copies that a purge needs, so removed records are still in the store's files: free "
+        "space, delete records, or raise max_store_bytes, then purge again"
+    )
