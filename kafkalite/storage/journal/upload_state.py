@@ -72,6 +72,12 @@ def _states(place: Place, store_id: bytes) -> Iterator[tuple[Path, UploadState]]
             yield path, state
 
 
+def release(place: Place, store_id: bytes) -> None:
+    """Keep nothing for the uploaders of a closed store. One that then lacks a segment begins a new generation."""
+    for path, state in _states(place, store_id):
+        write(path, state._replace(needed=0), place.access())
+
+
 def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room: bool = True) -> set[int]:
     """Return the segments that the cleaner keeps for uploaders. `dead` has the sizes of those that it could free."""
     kept = set[int]()

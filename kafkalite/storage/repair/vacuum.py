@@ -18,7 +18,7 @@ from kafkalite.storage import opening, recovery
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index.stale_rows import StaleRows
-from kafkalite.storage.journal import replacement
+from kafkalite.storage.journal import replacement, upload_state
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.repair import repair
@@ -43,7 +43,7 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
     """Erase removed records and their keys, and shrink the store. No process may have the store open.
 
     This does what `store.compact(purge=True)` does, including retention and compaction, and then rebuilds the index. A
-    single file is also replaced by a shorter one, if possible.
+    single file is also replaced by a shorter one, if possible. A continuous backup may need a new snapshot afterward.
 
     Args:
         path: The store's file or directory.
@@ -58,7 +58,7 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
         NotAStoreError: `path` is not a kafkalite store.
         NotLeaderError: The store is a replica.
         CorruptRecordError: The store is damaged. It is left unchanged.
-        StoreFailedError: Removed records are left, for example because a continuous backup still needs them.
+        StoreFailedError: Removed records are left, for example in a batch whose codec is not installed.
         StoreFullError: There is not enough space for the copies.
         StorePermissionError: This user may not write to the store.
     """
@@ -107,6 +107,7 @@ def _purge(place: Place) -> Sequence[str]:
             deque(recovery.JournalScan(engine.journal, path, JournalEnd(now.tail, now.chain)).frames(), 0)
         except CorruptRecordError as error:
             raise _damaged(place, error) from error
+        upload_state.release(place, engine.journal.store_id)
         return cleaner_of(engine).clean(force=True, purges=True).problems
 
 

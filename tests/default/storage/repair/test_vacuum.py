@@ -134,8 +134,11 @@ def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp
     assert [one.name for one in tmp_path.iterdir() if ".replac" in one.name] == []
 
 
-def test_directory_store_needs_no_vacuum(tmp_path: Path) -> None:
+def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) -> None:
+    def length() -> int:
+        return sum(one.stat().st_size for one in tmp_path.glob("s/*.segment"))
+
     make(tmp_path / "s")
-    report = kafkalite.vacuum(tmp_path / "s")
-    assert report.bytes_before == report.bytes_after
+    before = length()
+    assert kafkalite.vacuum(tmp_path / "s") == (before, length())
     verify_store(tmp_path / "s")

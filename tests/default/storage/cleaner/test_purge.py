@@ -1,0 +1,260 @@
+"""Purge and vacuum: afterward, no file has a removed value, and all other records are as they were."""
+
+import contextlib
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import Store
+from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
+from kafkalite.errors import NotLeaderError, StoreBusyError, StoreFullError
+from kafkalite.formats.records import compression, kafka_v2
+from kafkalite.formats.records.envelope import seal
+from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.index import checkpoint
+from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal.upload_state import UploadState
+from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.replica.follower import FollowerJournal
+from kafkalite.system import disk
+from tests.conftest import OpenStore
+from tests.default.storage.kit import LOG, abandon, copied, flip, frames_of, patch, reboot, values
+from tests.default.storage.replica.test_follower import Leader, copies
+from tests.kit import independent_reader
+from tests.kit.manual_clock import ManualClock
+from tests.kit.remains import remains
+
+__all__ = ["copies"]  # fixtures
+
+GONE = rb"GONE-[a-z]+"
+HOUR = 3600
+WAYS = {b"GONE-" + way for way in (b"topic", b"trimmed", b"header", b"superseded", b"delivered", b"canceled")}
+
+
+def text(word: str, size: int = 200) -> bytes:
+    """A value that every codec compresses."""
+    return f"{word} ".encode() * (size // len(word))
+
+
+def remove_in_every_way(store: Store, **settings: Any) -> None:
+    """Leave removed records between others. A scheduled one is delivered at once, and another one stays pending."""
+    kept, gone, trimmed = (store.topic(name, **settings) for name in ("kept", "gone", "trimmed"))
+    table = store.topic("table", cleanup_policy="compact", key_index=True, **settings)
+    for number in range(3):
+        kept.append(text("kept", 20_000), key=b"%d" % number)
+        gone.append(text("GONE-topic"), key=b"KEY-topic")
+        table.append(text("GONE-superseded"), key=b"row")
+    table.append(text("current"), key=b"row")
+    for size in (30, 200, 3000, 20_000):  # within a page of the index, and on pages of their own
+        gone.append_many([text("GONE-canceled", size)] * 8, delay=HOUR)
+        kept.append(text("pending", size), delay=HOUR)
+    trimmed.append(text("GONE-delivered"), delay=0.001)
+    next(trimmed.read(follow=True))
+    trimmed.append_many(
+        [text("GONE-trimmed"), None, text("rest")],
+        keys=[b"KEY-trimmed", None, b"rest"],
+        headers=[(), {"h": text("GONE-header")}, {"h": b"rest"}],
+    )
+    engine = engine_of(store)
+    checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
+    store.delete_topic("gone")
+    trimmed.delete_records({0: 3})
+
+
+def contents(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
+    """As the independent reader returns them."""
+    return {
+        (name, 0): [(one.offset, one.timestamp_ms, one.key, one.value, one.headers) for one in store.topic(name).read()]
+        for name in store.topics()
+    }
+
+
+def expected_of(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
+    """The contents after compaction."""
+    found = contents(store)
+    return found | {("table", 0): found["table", 0][-1:]}
+
+
+def verify_purged(store: Store, path: Path, expected: object) -> None:
+    assert remains(path, GONE) == {}
+    assert contents(store) == expected == independent_reader.read(path)
+    assert [one.value for one in store.topic("kept").scheduled()] == [
+        text("pending", size) for size in (30, 200, 3000, 20_000)
+    ]
+    assert store.check().ok
+
+
+@pytest.mark.parametrize(("codec", "has_holes"), [("none", True), ("zstd", False)])
+def test_no_removed_value_is_left(
+    open_store: OpenStore, path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, codec: str, has_holes: bool
+) -> None:
+    if not has_holes:
+        monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
+    store = open_store(path)
+    remove_in_every_way(store, compression_type=codec.replace("none", "uncompressed"))
+    expected, calls = expected_of(store), list[tuple[int, int]]()
+    store.compact()
+    assert remains(path, GONE).keys() == WAYS
+    report = store.compact(purge=True, progress=lambda *call: calls.append(call))
+    assert report.problems == ()
+    assert calls[-1][0] == calls[-1][1] > 0
+    verify_purged(store, path, expected)
+    assert remains(store.backup(tmp_path / "backup.klite").path, GONE) == {}
+    rebuilt = copied(path, tmp_path, "rebuilt")
+    verify_purged(open_store(rebuilt), rebuilt, expected)
+
+
+def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        remove_in_every_way(store, compression_type="zstd")
+        indexed = store.topic("indexed", key_index=True)
+        indexed.append_many([b"v"] * 600, keys=[b"KEY-indexed-%d" % number for number in range(600)])
+        indexed.delete_records({0: 600})
+        expected = expected_of(store)
+    assert len(remains(path, rb"KEY-[a-z]+")) == 3
+    kafkalite.vacuum(path)
+    assert remains(path, rb"KEY-[a-z]+") == {}
+    verify_purged(open_store(path), path, expected)
+
+
+@pytest.mark.parametrize("codec", [compression.GZIP, compression.SNAPPY, compression.LZ4])
+def test_a_trimmed_batch_of_a_kafka_client_keeps_its_producer(
+    open_store: OpenStore, tmp_path: Path, codec: int
+) -> None:
+    store = open_store(tmp_path / "s")
+    topic, engine = store.topic("t"), engine_of(store)
+    plain = kafka_v2.encode([text("GONE-wire"), b"rest"], base_timestamp=5, timestamp_deltas=[4, 2])
+    sent = seal(compression.compress_at(codec, bytes(plain.payload), 1), 2, 5, 9, codec, None, 7, 0, 0, magic=2)
+    engine.append([Append(LOG, sent)])
+    topic.delete_records({0: 1})
+    assert remains(tmp_path / "s", GONE)
+    store.compact(purge=True)
+    assert remains(tmp_path / "s", GONE) == {}
+    rebuilt = open_store(copied(tmp_path / "s", tmp_path, "rebuilt"))
+    assert contents(rebuilt) == {("t", 0): [(1, 7, None, b"rest", ())]}
+    assert engine_of(rebuilt).append([Append(LOG, sent)]).offsets == [0]
+
+
+def test_segments_without_removed_records_stay_where_they_are(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, segment_bytes=segment.FIRST_SIZE)
+    for _ in range(10):
+        store.topic("t").append(random.randbytes(100_000))
+    before = [one.position for one in frames_of(path, LOG)]
+    store.topic("gone").append(text("GONE-topic", 100_000))
+    store.delete_topic("gone")
+    store.compact(purge=True)
+    assert remains(path, GONE) == {}
+    assert [one.position for one in frames_of(path, LOG)] == before
+
+
+def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A torn commit after a segment's end, and the files of a killed checkpoint, shrink and vacuum."""
+    store = kafkalite.connect(path)
+    store.topic("t").append(random.randbytes(400_000))
+    place, tail = engine_of(store).place, engine_of(store).positions().tail
+    abandon(store)
+    patch(path, tail + 5000, b"GONE-torn")
+    reboot(monkeypatch)
+    store = open_store(path)
+    for file in (place.new_index, place.run / place.checkpoint.name, place.replacement):
+        file.write_bytes(b"GONE-copy")
+    assert sum(map(len, remains(path, GONE).values())) == 4
+    assert store.compact(purge=True).problems == ()
+    assert remains(path, GONE) == {}
+
+
+def test_segments_that_a_continuous_backup_needs_are_reported(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path)
+    store.topic("gone").append(b"GONE-topic")
+    store.delete_topic("gone")
+    engine = engine_of(store)
+    file = engine.place.upload_state("0" * 16)
+    upload_state.write(file, UploadState(engine.journal.store_id, 1 << 32, 1 << 30, 0, 0), engine.place.access())
+    (problem,) = store.compact(purge=True).problems
+    assert "a continuous backup still needs segments [1]" in problem
+    assert remains(path, GONE)
+    file.unlink()
+    assert store.compact(purge=True).problems == ()
+    assert remains(path, GONE) == {}
+
+
+def test_a_segment_with_a_damaged_batch_is_reported(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"damaged")
+        store.topic("gone").append(b"GONE-topic")
+        store.delete_topic("gone")
+        flip(path, frames_of(path, LOG)[0].position + 105)
+        (problem,) = store.compact(purge=True).problems
+    assert "segments [1] have damaged batches" in problem
+
+
+def test_the_pages_of_an_earlier_snapshot_are_left_to_its_reader(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s")
+    store.topic("gone").append_many([text("GONE-canceled")] * 100, delay=HOUR)
+    with engine_of(store).index.env.begin() as snapshot:
+        before = list(snapshot.cursor())
+        store.delete_topic("gone")
+        with pytest.raises(StoreBusyError, match=f"process {disk.process_id()} is in the middle of reading"):
+            store.compact(purge=True)
+        assert list(snapshot.cursor()) == before
+    store.compact(purge=True)
+    assert remains(tmp_path / "s", GONE) == {}
+
+
+@pytest.mark.slow
+def test_a_deep_index_loses_no_row(open_store: OpenStore, path: Path, seed: int, manual_clock: ManualClock) -> None:
+    """Delivered and pending records of all sizes alternate in its pages."""
+    store, draw = open_store(path, durability="none"), random.Random(seed)
+    topic, pending = store.topic("t"), list[bytes]()
+    for _ in range(5):
+        for _ in range(60):
+            is_kept = draw.random() < 0.5
+            some = [text("kept" if is_kept else "GONE-delivered", int(2 ** draw.uniform(4, 14))) for _ in range(20)]
+            topic.append_many(some, delay=100 * HOUR if is_kept else draw.uniform(1, 5))
+            pending += some if is_kept else []
+        manual_clock.advance(10)
+        topic.delete_records(topic.end_offsets())
+        assert store.compact(purge=True).problems == ()
+        assert remains(path, GONE) == {}
+        assert [one.value for one in topic.scheduled()] == pending
+
+
+@pytest.mark.slow
+def test_a_full_store_is_purged(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=16 << 20, durability="none")
+    kept, gone, count = store.topic("t"), store.topic("gone"), 0
+    with contextlib.suppress(StoreFullError):
+        while True:
+            gone.append(b"GONE-topic")
+            kept.append(random.randbytes(40_000))
+            count += 1
+    store.delete_topic("gone")
+    assert store.compact(purge=True).problems == ()
+    assert remains(path, GONE) == {}
+    assert len(values(store)) == count
+
+
+def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store], tmp_path: Path) -> None:
+    first, second = copies
+    follower = FollowerJournal(engine_of(second))
+    Leader(engine_of(first), 1, follower)
+    remove_in_every_way(first)
+    expected = expected_of(first)
+    with pytest.raises(NotLeaderError):
+        second.compact(purge=True)
+    assert first.compact(purge=True).problems == ()
+    verify_purged(first, tmp_path / "a", expected)
+    assert "index" in remains(tmp_path / "b", GONE)[b"GONE-canceled"]
+    cleaner_of(engine_of(second)).clean()
+    verify_purged(second, tmp_path / "b", expected)
+
+
+def test_a_replica_is_not_vacuumed(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        engine_of(store).set_replica(new_replica_id(), 0)
+    with pytest.raises(NotLeaderError, match="compact --purge"):
+        kafkalite.vacuum(path)
