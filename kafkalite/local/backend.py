@@ -216,7 +216,7 @@ class LocalTopics:
         return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
-        return self._engine.read(delayed.page, delayed.queue_of(self.current(topic)), after)
+        return delayed.page(self._engine, delayed.queue_of(self.current(topic)), after)
 
     def scheduled_count(self, topic: TopicState) -> int:
         return delayed.count(self._engine, topic)

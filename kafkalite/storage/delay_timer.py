@@ -102,7 +102,8 @@ class DelayTimer:
         now_ms = clock.now_ms()
         # The latest come first, so that a backlog in some topics does not hold up the others.
         if chosen := engine.read(delayed.due_queues, now_ms, MAX_QUEUES_PER_STEP):
-            operations = [InternalWrite(decide=partial(delayed.deliver, queue=one, now_ms=now_ms)) for one in chosen]
+            deliver = partial(delayed.deliver, journal=engine.journal, now_ms=now_ms)
+            operations = [InternalWrite(decide=partial(deliver, queue=one)) for one in chosen]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:
                 if operation.error is not None:

@@ -7,6 +7,7 @@
 All but the last 16 bytes of a key name its queue. Times are milliseconds since the Unix epoch. The number is the offset
 at which the record first entered this log, so records with the same due time keep their order. Like the state of every
 internal log, the rows are in the index: they take no process memory, and the first row of a queue is the next one due.
+The values of scheduled records are read from the journal.
 
 `schedule` diverts appends into this log. `deliver` returns the commit that moves due records to their topic, and
 `delay_timer` decides when to make it.
@@ -24,7 +25,7 @@ from kafkalite.common.operation import Append
 from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MIB
-from kafkalite.errors import InvalidTimestampError
+from kafkalite.errors import CorruptRecordError, InvalidTimestampError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
@@ -34,6 +35,7 @@ from kafkalite.storage import append_rules, internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import secondary
 from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.snapshot import Snapshot
 
@@ -76,16 +78,34 @@ def due_queues(snapshot: Snapshot, now_ms: int, limit: int) -> list[bytes]:
     return [key[len(prefix) + 8 :] for key in keys if key.startswith(prefix)]
 
 
-def page(snapshot: Snapshot, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS) -> list[Row]:
-    """Return one step's worth of the rows of a queue that are due at `now_ms`, after the key `after`."""
-    rows: list[Row] = []
-    size = 0
-    for key, value in islice(snapshot.states(DELAYED_LOG, queue, after), ROWS_PER_STEP):
-        if size >= BYTES_PER_STEP or due_of(key) > now_ms:
-            break
+def queued(
+    snapshot: Snapshot, journal: Journal, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS
+) -> Iterator[Row]:
+    """Yield the scheduled records of a queue that are due at `now_ms`, after the key `after`."""
+    for key, row in snapshot.states(DELAYED_LOG, queue, after):
+        if due_of(key) > now_ms:
+            return
+        yield key, internal_logs.scheduled_value(snapshot.lmdb_transaction, journal, row)
+
+
+def _one_step(records: Iterator[Row]) -> list[Row]:
+    rows, size = list[Row](), 0
+    for key, value in islice(records, ROWS_PER_STEP):
         rows.append((key, value))
-        size += len(key) + len(value)
+        if (size := size + len(key) + len(value)) >= BYTES_PER_STEP:
+            break
     return rows
+
+
+def page(engine: Engine, queue: bytes, after: bytes = b"") -> list[Row]:
+    """Return one step's worth of the scheduled records of a queue, after the key `after`."""
+    while True:
+        start = engine.read(Snapshot.log_start_offset, DELAYED_LOG)
+        try:
+            return engine.read(lambda snapshot: _one_step(queued(snapshot, engine.journal, queue, after)))
+        except CorruptRecordError:
+            if engine.read(Snapshot.log_start_offset, DELAYED_LOG) == start:  # else the cleaner has moved them
+                raise
 
 
 def count(engine: Engine, topic: TopicState) -> int:
@@ -149,17 +169,17 @@ def appends_of(records: Sequence[internal_logs.KeyedRecord]) -> list[Append]:
     return [Append(DELAYED_LOG, internal_logs.batch_of(records[first : first + MAX_BATCH_RECORDS])) for first in firsts]
 
 
-def deliver(snapshot: Snapshot, queue: bytes, now_ms: int) -> list[Append]:
+def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> list[Append]:
     """Return the commit that moves the first due records of a queue to their topic. Under WRITE.
 
     The records of a deleted topic are only removed, whether or not they are due. No setting refuses a record now. But
     one that is so late that it has lost more than half of its time in the topic gets the current time.
     """
     topic = topic_of(snapshot, queue)
-    rows = page(snapshot, queue, now_ms=MAX_DUE_MS if topic is None else now_ms)
-    appends = appends_of([(key, None) for key, _ in rows])
     if topic is None:
-        return appends
+        return appends_of([(key, None) for key, _ in islice(snapshot.states(DELAYED_LOG, queue), ROWS_PER_STEP)])
+    rows = _one_step(queued(snapshot, journal, queue, now_ms=now_ms))
+    appends = appends_of([(key, None) for key, _ in rows])
     encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
     by_partition: dict[int, list[Scheduled]] = {}
     retention_ms = topic.retention_ms

@@ -9,6 +9,10 @@
 
 A null value removes the row. `codec.internal_records` knows what the records of logs 1 to 3 mean; here a key is
 bytes.
+
+The row of a scheduled record has only the location of its value in the journal (`secondary.LOCATION`). No user's value
+may enter the index, because it could not be purged: LMDB keeps old bytes in free pages and within pages, and each
+process writes them again from its own buffers.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,11 +20,16 @@ from typing import Final
 
 import lmdb
 
+from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import native
+from kafkalite.formats.records.checksum import hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.index import index
+from kafkalite.storage.index.secondary import LOCATION, SCHEDULED_ROWS
+from kafkalite.storage.journal import frame
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import clock
 
 OFFSETS_LOG: Final = 1
@@ -34,10 +43,31 @@ KeyedRecord = tuple[bytes, bytes | None]
 
 def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
     """Return the rows of the index that a whole batch of an internal log sets, or removes where the value is None."""
-    columns = native.decode(parse(batch), memoryview(batch)[HEADER_SIZE:])
+    envelope = parse(batch)
+    columns = native.decode(envelope, memoryview(batch)[HEADER_SIZE:])
     if log_id == CATALOG_LOG:
         return catalog.rows(columns)
-    return [(state_key(log_id, key), value) for key, value in zip(columns.keys, columns.values, strict=True) if key]
+    found = [(state_key(log_id, key), value) for key, value in zip(columns.keys, columns.values, strict=True) if key]
+    at = HEADER_SIZE
+    for number, (key, value) in enumerate(found) if log_id == DELAYED_LOG else ():
+        if value is not None and key.startswith(SCHEDULED_ROWS):
+            at = max(0, batch.find(value, at)) + len(value)  # these batches are never compressed
+            found[number] = key, LOCATION.pack(envelope.base_offset, at - len(value), len(value), hash64(value))
+    return found
+
+
+def scheduled_value(transaction: lmdb.Transaction, journal: Journal, row: bytes) -> bytes:
+    """Return the value that the row of a scheduled record locates; raises `CorruptRecordError`."""
+    offset, at, size, digest = LOCATION.unpack(row)
+    found = index.batch_at(transaction, DELAYED_LOG, offset)
+    if found is None or hash64(value := journal.read(found.position + frame.HEADER_SIZE + at, size)) != digest:
+        raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is damaged: run `kafkalite repair`")
+    return value
+
+
+def record_of(transaction: lmdb.Transaction, journal: Journal, key: bytes, row: bytes) -> tuple[bytes, bytes]:
+    """Return the record of one of the logs 1 to 4 that sets a row: the inverse of `rows`."""
+    return key[2:], scheduled_value(transaction, journal, row) if key.startswith(SCHEDULED_ROWS) else row
 
 
 def state_key(log_id: int, key: bytes) -> bytes:

@@ -167,7 +167,7 @@ def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) ->
 
 def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
     queue = delayed.queue_of(topic)
-    return call.broker.engine.read(delayed.page, queue, after[: len(queue) + SUFFIX.size])
+    return delayed.page(call.broker.engine, queue, after[: len(queue) + SUFFIX.size])
 
 
 # Groups and the store

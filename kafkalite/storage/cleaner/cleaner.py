@@ -243,7 +243,7 @@ class Cleaner:
         """Clean because a user has asked for it. A purge then waits for the other replicas."""
         report = self.clean(force=True, purges=purges, progress=progress)
         if purges and (engine := self._engine()):
-            engine.prepare_later()  # and a new checkpoint, if one is due
+            engine.prepare_later()  # and a new checkpoint, if the old one ends in a freed segment
             if leadership := engine.committer.leadership:
                 late = leadership.wait_for_purge(purge.progress_of(engine)[0])
                 return report._replace(problems=(*report.problems, *map(purge.LATE_HOST.format, late)))
@@ -309,7 +309,8 @@ class Cleaner:
             self._sweep(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
         if force:
             while queues := engine.read(delayed.due_queues, 0, 1):  # of deleted topics: the timer would take seconds
-                engine.commit(InternalWrite(decide=partial(delayed.deliver, queue=queues[0], now_ms=0)), waits=False)
+                deliver = partial(delayed.deliver, journal=engine.journal, queue=queues[0], now_ms=0)
+                engine.commit(InternalWrite(decide=deliver), waits=False)
             rows = published.table(engine, index.TOPICS)
             topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), -1) for key, value in rows]
             changed_logs.sweep_keys(

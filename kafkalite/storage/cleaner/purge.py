@@ -8,7 +8,9 @@ A removal only makes records unreadable. After a forced cleaning, and under CLEA
     4  finds the earlier segments with dead frames of that log or of a topic, moves their live batches, and frees them.
        The other internal logs have no users' records; they are rewritten only to empty such a segment
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the path, the checkpoint, unfinished copies, and the unused space of the index
+       segments that are off the path, and the copy of a killed vacuum or repair
+
+The index and its checkpoints have keys, but never a value or a header (`internal_logs`).
 
 Steps 1 to 4 are ordinary commits, so a purge can be stopped anywhere. The next one does what is left.
 
@@ -35,7 +37,7 @@ from kafkalite.storage.cleaner import changed_logs, compaction, published, segme
 from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import checkpoint, index, ledger, unused_space
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import frame, segment, upload_state
 from kafkalite.storage.snapshot import Snapshot
@@ -45,7 +47,7 @@ from kafkalite.system.clock import Deadline
 FACT: Final = ("purge",)
 PURGED: Final = ledger.MEMOS + b"purged"
 PATIENCE_SECONDS: Final = 10.0
-"""How long to wait for a continuous backup to upload the dead segments, and for a long read of the index to end."""
+"""How long to wait for a continuous backup to upload the dead segments."""
 PAUSE_SECONDS: Final = 0.25
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
 
@@ -77,7 +79,6 @@ class Purge:
         engine = self._engine
         if engine.committer.leadership is not None:
             engine.committer.leadership.check()
-        checkpoint.remove(engine.current_location())  # first, because that makes room
         for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
             self._trim(index.LOG_KEY.unpack(key)[1], index.LOG_ROW.unpack(value)[0])
         end = self._roll()
@@ -183,13 +184,10 @@ class Purge:
         if dead - needed:
             self.problems.append(f"another process has segments {sorted(dead - needed)} mapped: purge again later")
         engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
-        checkpoint.remove(place)
         if disk.exists(place.replacement):  # of a vacuum or a repair that was killed
             disk.remove_tree(place.replacement)
             disk.flush_directory(place.path.parent)
-        engine.locks.write.holding(DEFAULT_TIMEOUT, disk.unlink, place.new_index)
         disk.flush_directory(place.directory)
-        self._erase_index()
         if engine.replica.id and not dead:
             engine.locks.write.holding(
                 DEFAULT_TIMEOUT, engine.index.write, index.put_rows, [(PURGED, msgpack.packb(end))]
@@ -208,22 +206,6 @@ class Purge:
             with disk.translated(f"cannot write segment {header.number}"):
                 if disk.erase(fd, start + end, start + sizes[header.number]):
                     disk.flush(fd)
-
-    def _erase_index(self) -> None:
-        """The only values in the index are those of scheduled records."""
-        engine, deadline = self._engine, Deadline(PATIENCE_SECONDS)
-        while engine.read(lambda snapshot: snapshot.log_end_offset(DELAYED_LOG)):
-            try:
-                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, unused_space.erase, engine.index)
-            except StoreBusyError:
-                if deadline.passed():
-                    raise
-                clock.sleep(index.READER_SECONDS)  # appends were blocked for as long
-            else:
-                file = engine.index.map.file()
-                with disk.translated(f"cannot flush {engine.index.path}"):
-                    return disk.flush(file.fd)
-        return None
 
 
 def _has_records(log_id: int) -> bool:

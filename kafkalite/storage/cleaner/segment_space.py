@@ -40,7 +40,7 @@ from kafkalite.storage.cleaner import changed_logs, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.frame import padded_size
@@ -162,7 +162,7 @@ def _end_segment(engine: Engine) -> None:
     is_movable = live < min(now.segment_size // 2, _room_to_copy(engine))
     is_spent = segment.byte_of(now.tail) > now.segment_size // 2 or now.segment_size > 2 * engine.space.segment_limit()
     if is_movable and is_spent and not engine.is_following:
-        engine.commit(Rewrite(_Chunk(CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
+        engine.commit(Rewrite(_Chunk(engine.journal, CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
 
 
 def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
@@ -188,7 +188,8 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
         states = {log_id: _state_size(engine, log_id) for log_id in usage.internal}
         rewritten = worth_rewriting(usage, states)
         for log_id in rewritten:
-            is_complete &= rewrite(engine, log_id, states[log_id])
+            with contextlib.suppress(CorruptRecordError):  # a scheduled record stays where a repair may find it
+                is_complete &= rewrite(engine, log_id, states[log_id])
         if moving or rewritten:
             changed_logs.update(engine)
             usage = usage_before(engine, end)
@@ -312,7 +313,7 @@ def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
 
 def record_sizes(engine: Engine, log_id: int) -> list[int]:
     rows = (row for table in _state_tables(log_id) for row in published.table(engine, table))
-    return [len(key) + len(value) + RECORD_OVERHEAD for key, value in rows]
+    return [secondary.state_size(key, value) + RECORD_OVERHEAD for key, value in rows]
 
 
 def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
@@ -331,8 +332,11 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
     )
 
     def current(snapshot: Snapshot, keys: Sequence[bytes]) -> list[tuple[bytes, bytes | None]]:
-        stored = ((key, index.get(snapshot.lmdb_transaction, key)) for key in keys)
-        return [(key[2:], value) for key, value in stored if value is not None and value == records[key]]
+        transaction = snapshot.lmdb_transaction
+        stored = (
+            (key, row) for key in keys if (row := records[key]) is not None and row == index.get(transaction, key)
+        )
+        return [internal_logs.record_of(transaction, engine.journal, key, row) for key, row in stored]
 
     def decide(keys: Sequence[bytes], snapshot: Snapshot) -> list[Append]:
         found = current(snapshot, keys)
@@ -381,7 +385,7 @@ def _append_state(engine: Engine, log_id: int) -> None:
     for table in _state_tables(log_id):
         next_key = b""
         while True:
-            chunk = _Chunk(log_id, table, next_key)
+            chunk = _Chunk(engine.journal, log_id, table, next_key)
             engine.commit(Rewrite(chunk.decide), waits=False)
             start = chunk.end if start is None else start
             if chunk.last is None:
@@ -394,7 +398,8 @@ def _append_state(engine: Engine, log_id: int) -> None:
 class _Chunk:
     """Some rows of a table, as records of their internal log."""
 
-    def __init__(self, log_id: int, table: bytes, start: bytes) -> None:
+    def __init__(self, journal: Journal, log_id: int, table: bytes, start: bytes) -> None:
+        self._journal = journal
         self._log_id = log_id
         self._table = table
         self._start = start
@@ -407,10 +412,12 @@ class _Chunk:
         transaction = snapshot.lmdb_transaction
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
         records, size = [], 0
+        of_state = partial(internal_logs.record_of, transaction, self._journal)
+        record_of = catalog.record_of if self._log_id == CATALOG_LOG else of_state
         for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
-            records.append(catalog.record_of(key, value) if self._log_id == CATALOG_LOG else (key[2:], value))
+            records.append(record_of(key, value))
             self.last = key
-            size += len(key) + len(value)
+            size += secondary.state_size(key, value)
             if size >= BYTES_PER_COMMIT:
                 break
         return [Append(self._log_id, internal_logs.batch_of(records))] if records else []

@@ -301,7 +301,7 @@ class _Source:
 def _scheduled(engine: Engine, topic: TopicState) -> Iterator[list[Row]]:
     """Yield a topic's scheduled records, a page at a time."""
     after = b""
-    while rows := engine.read(delayed.page, delayed.queue_of(topic), after):
+    while rows := delayed.page(engine, delayed.queue_of(topic), after):
         yield rows
         after = rows[-1][0]
 

@@ -16,15 +16,16 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
                                                  (4 each) and base offset (8) of the last five batches, oldest first
     7 positions    (nothing)                     `Positions`: where the journal ends; volatile. The shared page
                                                  has later flushes (`Index.visible_positions`)
-    8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 4
+    8 state        log id (1), record key        record value: the last one of each key of internal logs 1 to 4;
+                                                 for a scheduled record only its location (`internal_logs`)
     9 locks        record key                    locks of share groups (`share_groups.state`); volatile, not derived
    10 clean        log id (4)                    `Cleaned`: how far a log was compacted; volatile, not derived
-   11 keys         log id (4), a user's key      offset of the key's last record (8), of topics with `key_index`
-                                                 (`key_index`)
+   11 keys         log id (4), a user's key      offsets of the key's last records (`key_index`)
    12 members      record key                    members of share groups (`share_groups.membership`); volatile, not
                                                  derived
    13 secondary    kind (1), see `secondary`     a sum (8) over rows of topics, catalog and state
    14 to 19                                      what the cleaner has to do (`ledger`)
+   20 history      see `key_index`               offsets of a key's earlier records
 
 The rows that every commit writes come last, side by side, so a commit copies fewer pages (this saves 0.6 µs). The end
 of a log is the last row of its batches, not a row of its own. The running maximum timestamp never decreases along a
@@ -64,7 +65,7 @@ from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 10
+SCHEMA: Final = 11
 READER_SECONDS: Final = 1.0
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
@@ -87,6 +88,7 @@ KEYS: Final = b"\x0b"
 MEMBERS: Final = b"\x0c"
 """Like `LOCKS`."""
 SECONDARY: Final = b"\x0d"
+HISTORY: Final = b"\x14"
 LOG, SEGMENT, BATCH, PRODUCER = LOGS[0], SEGMENTS[0], BATCHES[0], PRODUCERS[0]
 """The same tables as numbers, to pack keys with."""
 
@@ -393,7 +395,7 @@ class Index:
             count: int = transaction.stat()["entries"]
             return count
 
-    def readers(self) -> list[ReadTransaction]:
+    def _readers(self) -> list[ReadTransaction]:
         """Return the read transactions of all processes."""
         rows = [line.split() for line in self.env.readers().splitlines()[1:]]
         return [ReadTransaction(int(pid), int(number)) for pid, _, number in rows if number != "-"]
@@ -414,7 +416,7 @@ class Index:
 
     def old_readers(self, number: int) -> list[ReadTransaction]:
         """Return the readers that have kept pages from reuse for long, as of transaction `number`. Under WRITE."""
-        return [reader for reader in self.readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
+        return [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
 
     def wait_for_reader(self, reader: ReadTransaction, timeout: float | None) -> None:
         """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
@@ -426,7 +428,7 @@ class Index:
                 if self.is_closed:
                     raise self._closed()
                 self.env.reader_check()
-                if reader not in self.readers() or not disk.is_stopped(reader.pid):
+                if reader not in self._readers() or not disk.is_stopped(reader.pid):
                     return
             if deadline.passed():
                 raise StoreBusyError(problem)
@@ -529,6 +531,19 @@ def batches(transaction: lmdb.Transaction, log_id: int, offset: int, end: int = 
         if key >= stop:
             return
         yield batch_row(key, value)
+
+
+def batches_at(transaction: lmdb.Transaction, log_id: int, offsets: Iterable[int]) -> list[tuple[BatchRow, list[int]]]:
+    """Return the batches that have these offsets, which increase and exist, each with its own ones."""
+    cursor: Any = transaction.cursor()
+    found: list[tuple[BatchRow, list[int]]] = []
+    for offset in offsets:
+        if found and offset <= found[-1][0].last_offset:
+            found[-1][1].append(offset)
+        else:
+            cursor.set_range(_pack_batch_key(BATCH, log_id, offset))
+            found.append((batch_row(*cursor.item()), [offset]))
+    return found
 
 
 def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = OFFSET_MAX) -> Iterator[BatchRow]:

@@ -22,7 +22,7 @@ from typing import Final
 import lmdb
 
 from kafkalite.config import MIB
-from kafkalite.errors import ClosedError, StoreFailedError, StoreFullError
+from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.index.environment import open_environment
 from kafkalite.system import disk
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
@@ -88,12 +88,6 @@ class IndexMap:
         pages: int = self.env.info()["last_pgno"] + 1
         page_size: int = self.env.stat()["psize"]
         return pages * page_size
-
-    def file(self) -> disk.OpenFile:
-        """Return the file, open for writing. The caller holds it while it uses the descriptor."""
-        if (file := self._file) is None:
-            raise ClosedError(f"the store of {self._path} has been closed: open it again")
-        return file
 
     def size(self) -> int:
         """Return the size of this process's map."""

@@ -15,7 +15,7 @@ that is not zero. Most are counted once, and only their keys matter.
     SHARE_GROUPS        topic id, group id                    1 for each partition with state, and for an assignment
     SCHEDULED_COUNT     queue                                 1 for each scheduled record
     QUEUES_BY_DUE       first due time (8), queue             the time is 0 if the queue's topic was deleted
-    STATE_BYTES                                               the size of each row of logs 1 to 4 (`storage.space`)
+    STATE_BYTES                                               the size of each row's record, in logs 1 to 4 (`space`)
 
 `write` keeps them current, in the transaction that changes the primary rows. A recovery calls `rebuild` instead, so
 `check` compares the results of both.
@@ -23,6 +23,7 @@ that is not zero. Most are counted once, and only their keys matter.
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from struct import Struct
 from typing import Any, Final
 
 import lmdb
@@ -54,8 +55,10 @@ _OFFSETS: Final = STATE + b"\x01\x00\x01"
 _SHARE_ASSIGNMENTS: Final = STATE + b"\x01\x00\x0f"
 _TRANSACTIONS: Final = STATE + b"\x02\x00\x00"
 _SHARE_STATES: Final = STATE + b"\x03\x00\x00"
-_SCHEDULED: Final = STATE + b"\x04s"
-_SOURCES: Final = (TOPICS, GROUP_SETTINGS, _OFFSETS, _SHARE_ASSIGNMENTS, _TRANSACTIONS, _SHARE_STATES, _SCHEDULED)
+SCHEDULED_ROWS: Final = STATE + b"\x04s"
+LOCATION: Final = Struct(">QIIQ")
+"""The value of these rows: the base offset of a batch, and the first byte, size and XXH3 of a value in it."""
+_SOURCES: Final = (TOPICS, GROUP_SETTINGS, _OFFSETS, _SHARE_ASSIGNMENTS, _TRANSACTIONS, _SHARE_STATES, SCHEDULED_ROWS)
 _BY_VALUE: Final = (TOPICS, _SHARE_ASSIGNMENTS, _TRANSACTIONS)
 """The rows whose contribution depends on their value."""
 _STATUS_BYTE: Final = slice(16, 17)
@@ -91,21 +94,21 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
             _count(amounts, _first_due(transaction, queue), -1)
 
     for key, value in rows:
-        if key.startswith(_SCHEDULED):  # they come by the thousand
+        if key.startswith(SCHEDULED_ROWS):  # they come by the thousand
             touch(queue := key[2 : -SUFFIX.size])
             old: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
             queues[queue] += (value is not None) - (old is not None)
-            state_bytes += _size(key, value) - _size(key, old)
+            state_bytes += state_size(key, value) - state_size(key, old)
             continue
         old = index.get(transaction, key)
         if key[:1] == STATE:
-            state_bytes += _size(key, value) - _size(key, old)
+            state_bytes += state_size(key, value) - state_size(key, old)
         if key.startswith(_BY_VALUE if old is not None and value is not None else _SOURCES):
             for version, sign in ((old, -1), (value, 1)):
                 if version is not None:
                     _count(amounts, _contributions(key, version), sign)
                     if key.startswith(TOPICS):
-                        touch(_SCHEDULED[2:] + key[1:] + b"\0" + msgpack.unpackb(version)["id"])
+                        touch(SCHEDULED_ROWS[2:] + key[1:] + b"\0" + msgpack.unpackb(version)["id"])
         if value is None:
             transaction.delete(key)
         else:
@@ -116,8 +119,11 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
         _add(transaction, amounts | {STATE_BYTES: state_bytes})
 
 
-def _size(key: bytes, value: bytes | None) -> int:
-    return 0 if value is None else len(key) + len(value)
+def state_size(key: bytes, value: bytes | None) -> int:
+    """Return the size of the record that has set a row."""
+    if value is None:
+        return 0
+    return len(key) + (LOCATION.unpack(value)[2] if key.startswith(SCHEDULED_ROWS) else len(value))
 
 
 def rebuild(target: Index) -> None:
@@ -131,7 +137,7 @@ def rebuild(target: Index) -> None:
             if table == SECONDARY:
                 amounts[key] = -int.from_bytes(value, signed=True)
             elif table == STATE:
-                _count(amounts, [(STATE_BYTES, _size(key, value))], 1)
+                _count(amounts, [(STATE_BYTES, state_size(key, value))], 1)
             elif table == SCHEDULED_COUNT:
                 _count(amounts, _first_due(transaction, key[len(table) :]), 1)
             else:
@@ -162,7 +168,7 @@ def _add(transaction: lmdb.Transaction, amounts: _Amounts) -> None:
 
 def _contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield the secondary rows that a primary row counts toward, with the amounts."""
-    if key.startswith(_SCHEDULED):
+    if key.startswith(SCHEDULED_ROWS):
         yield SCHEDULED_COUNT + key[2 : -SUFFIX.size], 1
     elif key.startswith(TOPICS):
         name, topic = key[1:], msgpack.unpackb(value)
@@ -196,7 +202,7 @@ def _assigned(key: bytes, value: bytes) -> list[bytes]:
 
 def _first_due(transaction: lmdb.Transaction, queue: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield the row of a queue in `QUEUES_BY_DUE`, unless the queue is empty."""
-    for suffix in islice(keys(transaction, _SCHEDULED[:2] + queue), 1):
+    for suffix in islice(keys(transaction, SCHEDULED_ROWS[:2] + queue), 1):
         name, topic_id = queue[1 : -1 - TOPIC_ID_SIZE], queue[-TOPIC_ID_SIZE:]
         topic = index.get(transaction, TOPICS + name)
         exists = topic is not None and msgpack.unpackb(topic)["id"] == topic_id

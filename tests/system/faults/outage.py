@@ -148,6 +148,11 @@ class ScenarioWriter:
         """Free the space of what was removed. Nobody sees a difference, now or after a cut."""
         cleaner_of(engine_of(self.store)).clean()
 
+    def purge(self) -> None:
+        """Erase what was removed. As above, but all earlier commits are then on the disk."""
+        assert self.store.compact(purge=True).problems == ()
+        self._story.promise()
+
     def take_checkpoint(self) -> None:
         """Copy the index for a recovery. As above."""
         engine = engine_of(self.store)

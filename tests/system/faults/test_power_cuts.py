@@ -179,10 +179,24 @@ def compaction(scribe: ScenarioWriter) -> None:
         scribe.clean()
 
 
+def purging(scribe: ScenarioWriter) -> None:
+    """Removed records between others, in two segments and behind a checkpoint."""
+    for name in ("kept", "compacted", "t"):
+        scribe.create_topic(name, 1)
+    for number in range(2):
+        scribe.append("kept", 0, b"%d " % number * 2500)
+        scribe.append("compacted", 0, b"GONE-superseded", key=b"k")
+        scribe.append("t", 0, b"GONE-topic")
+    scribe.append("compacted", 0, b"current", key=b"k")
+    scribe.take_checkpoint()
+    scribe.delete_topic("t")
+    scribe.purge()
+
+
 STORIES: dict[str, Callable[[ScenarioWriter], None]] = {
     "append": appends, "commit": commits, "roll": rolls, "topics": topics, "close and open": sessions,
     "durability": settings, "cleaning": cleaning, "checkpoints": checkpoints, "compaction": compaction,
-    "reuse": reuse,
+    "reuse": reuse, "purge": purging,
 }  # fmt: skip
 
 
@@ -208,6 +222,17 @@ def test_power_cut_after_any_change_keeps_acknowledged_records(
     judge.judge_all(recording, cuts(recording, seed_of(story, layout, durability), torn_fates))
     assert judge.complaints == []
     assert judge.judged >= 40
+
+
+@pytest.mark.parametrize(("layout", "durability"), KINDS)
+def test_a_power_cut_after_a_purge_brings_nothing_back(workshop: Path, layout: str, durability: str) -> None:
+    found, was_there = Disk(), False
+    for change in told("purge", layout, durability, workshop).machine.changes:
+        found.apply(change)
+        was_there = was_there or any(b"GONE" in data for _, data in found.cut(KEPT).files.values())
+    assert was_there
+    for fate in (*outage.FATES, *map(torn, range(20))):
+        assert [name for name, (_, data) in found.cut(fate).files.items() if b"GONE" in data] == []
 
 
 @pytest.mark.full

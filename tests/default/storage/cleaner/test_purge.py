@@ -11,15 +11,18 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.errors import NotLeaderError, StoreBusyError, StoreFullError
+from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreFullError
 from kafkalite.formats.records import compression, kafka_v2
-from kafkalite.formats.records.envelope import seal
+from kafkalite.formats.records.envelope import parse, seal
+from kafkalite.storage import delayed
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
+from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.upload_state import UploadState
 from kafkalite.storage.opening import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.default.storage.kit import LOG, abandon, copied, flip, frames_of, patch, reboot, values
@@ -49,11 +52,11 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
         gone.append(text("GONE-topic"), key=b"KEY-topic")
         table.append(text("GONE-superseded"), key=b"row")
     table.append(text("current"), key=b"row")
-    for size in (30, 200, 3000, 20_000):  # within a page of the index, and on pages of their own
+    for size in (30, 200, 3000, 20_000):
         gone.append_many([text("GONE-canceled", size)] * 8, delay=HOUR)
         kept.append(text("pending", size), delay=HOUR)
     trimmed.append(text("GONE-delivered"), delay=0.001)
-    next(trimmed.read(follow=True))
+    next(trimmed.read(until=None))
     trimmed.append_many(
         [text("GONE-trimmed"), None, text("rest")],
         keys=[b"KEY-trimmed", None, b"rest"],
@@ -122,9 +125,7 @@ def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path
 
 
 @pytest.mark.parametrize("codec", [compression.GZIP, compression.SNAPPY, compression.LZ4])
-def test_a_trimmed_batch_of_a_kafka_client_keeps_its_producer(
-    open_store: OpenStore, tmp_path: Path, codec: int
-) -> None:
+def test_a_trimmed_kafka_batch_keeps_its_producer(open_store: OpenStore, tmp_path: Path, codec: int) -> None:
     store = open_store(tmp_path / "s")
     topic, engine = store.topic("t"), engine_of(store)
     plain = kafka_v2.encode([text("GONE-wire"), b"rest"], base_timestamp=5, timestamp_deltas=[4, 2])
@@ -136,7 +137,9 @@ def test_a_trimmed_batch_of_a_kafka_client_keeps_its_producer(
     assert remains(tmp_path / "s", GONE) == {}
     rebuilt = open_store(copied(tmp_path / "s", tmp_path, "rebuilt"))
     assert contents(rebuilt) == {("t", 0): [(1, 7, None, b"rest", ())]}
-    assert engine_of(rebuilt).append([Append(LOG, sent)]).offsets == [0]
+    assert engine.append([Append(LOG, sent)]).offsets == [0]
+    (copy,) = frames_of(tmp_path / "s", LOG)
+    assert parse(copy.batch)[-4:] == (7, 0, 0, 1)
 
 
 def test_segments_without_removed_records_stay_where_they_are(open_store: OpenStore, path: Path) -> None:
@@ -152,7 +155,7 @@ def test_segments_without_removed_records_stay_where_they_are(open_store: OpenSt
 
 
 def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A torn commit after a segment's end, and the files of a killed checkpoint, shrink and vacuum."""
+    """A torn commit after a segment's end, and the file of a killed vacuum."""
     store = kafkalite.connect(path)
     store.topic("t").append(random.randbytes(400_000))
     place, tail = engine_of(store).place, engine_of(store).positions().tail
@@ -160,9 +163,8 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
     patch(path, tail + 5000, b"GONE-torn")
     reboot(monkeypatch)
     store = open_store(path)
-    for file in (place.new_index, place.run / place.checkpoint.name, place.replacement):
-        file.write_bytes(b"GONE-copy")
-    assert sum(map(len, remains(path, GONE).values())) == 4
+    place.replacement.write_bytes(b"GONE-copy")
+    assert len(remains(path, GONE)) == 2
     assert store.compact(purge=True).problems == ()
     assert remains(path, GONE) == {}
 
@@ -192,22 +194,43 @@ def test_a_segment_with_a_damaged_batch_is_reported(path: Path) -> None:
     assert "segments [1] have damaged batches" in problem
 
 
-def test_the_pages_of_an_earlier_snapshot_are_left_to_its_reader(open_store: OpenStore, tmp_path: Path) -> None:
+def test_a_listing_follows_scheduled_records_that_move(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another process purges between the listing's snapshot and its read of the journal."""
     store = open_store(tmp_path / "s")
-    store.topic("gone").append_many([text("GONE-canceled")] * 100, delay=HOUR)
-    with engine_of(store).index.env.begin() as snapshot:
-        before = list(snapshot.cursor())
-        store.delete_topic("gone")
-        with pytest.raises(StoreBusyError, match=f"process {disk.process_id()} is in the middle of reading"):
-            store.compact(purge=True)
-        assert list(snapshot.cursor()) == before
-    store.compact(purge=True)
-    assert remains(tmp_path / "s", GONE) == {}
+    store.topic("t").append(b"pending", delay=HOUR)
+    store.topic("gone").append(b"canceled", delay=HOUR)
+    store.delete_topic("gone")
+    engine = engine_of(store)
+    with engine.index.env.begin() as before:
+        store.compact(purge=True)
+        read, snapshots = engine.read, [Snapshot(before, engine.positions())] * 2
+        monkeypatch.setattr(engine, "read", lambda f, *args: f(snapshots.pop(), *args) if snapshots else read(f, *args))
+        assert len(delayed.page(engine, delayed.queue_of(store.topic("t")._state))) == 1
+        assert not snapshots
+
+
+def test_a_damaged_scheduled_record_is_not_delivered(path: Path, manual_clock: ManualClock) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t")
+        topic.append(b"pending", delay=1)
+        (found,) = frames_of(path, DELAYED_LOG)
+        flip(path, position := found.position + 40 + found.batch.index(b"pending"))
+        with pytest.raises(CorruptRecordError, match="scheduled record"):
+            list(topic.scheduled())
+        manual_clock.advance(2)
+        assert values(store) == []
+        flip(path, position)
+        manual_clock.advance(2)
+        assert values(store) == [b"pending"]
 
 
 @pytest.mark.slow
-def test_a_deep_index_loses_no_row(open_store: OpenStore, path: Path, seed: int, manual_clock: ManualClock) -> None:
-    """Delivered and pending records of all sizes alternate in its pages."""
+def test_no_process_writes_a_delivered_value_again(
+    open_store: OpenStore, path: Path, seed: int, manual_clock: ManualClock
+) -> None:
+    """Delivered and pending records of all sizes alternate. LMDB would write old values from its buffers."""
     store, draw = open_store(path, durability="none"), random.Random(seed)
     topic, pending = store.topic("t"), list[bytes]()
     for _ in range(5):
@@ -248,7 +271,7 @@ def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store
         second.compact(purge=True)
     assert first.compact(purge=True).problems == ()
     verify_purged(first, tmp_path / "a", expected)
-    assert "index" in remains(tmp_path / "b", GONE)[b"GONE-canceled"]
+    assert remains(tmp_path / "b", GONE).keys() == WAYS
     cleaner_of(engine_of(second)).clean()
     verify_purged(second, tmp_path / "b", expected)
 
