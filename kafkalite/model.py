@@ -320,12 +320,14 @@ class CompactReport(NamedTuple):
         problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
             that a continuous backup still needs. A purge is complete only if there are none.
         expired: The number of records removed by retention.
+        merged: The number of small batches that were merged into larger ones.
     """
 
     superseded: int = 0
     freed_bytes: int = 0
     problems: Sequence[str] = ()
     expired: int = 0
+    merged: int = 0
 
 
 class RowChange(NamedTuple):

@@ -197,6 +197,8 @@ class Engine:
             raise
         if committer.wants_segment:
             self.prepare_later()
+        if committer.wants_checkpoint:
+            self.checkpoint_later()
         armed = self._armed
         try:
             if self._schedule_changes[0] != self._known_schedule_changes:
@@ -402,10 +404,7 @@ class Engine:
         """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self._prepare(0, Deadline(DEFAULT_TIMEOUT))
-            if self.committer.settings["durability"] != "none" and checkpoint.is_due(
-                self.index, self.current_location()
-            ):
-                self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+            self._check_checkpoint()
         except Exception as error:
             background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
             if isinstance(error, StoreFullError):
@@ -418,17 +417,30 @@ class Engine:
     def _finish_prepare(self) -> None:
         self._prepare_is_due = False
 
+    def checkpoint_later(self, *, renews: bool = False) -> None:
+        """Have a checkpoint taken in the background, if one is due; if it `renews`, also if there is an old one."""
+        self.committer.wants_checkpoint = False
+        background.after(0, self._task(partial(Engine._check_checkpoint, renews=renews)))
+
+    def _check_checkpoint(self, *, renews: bool = False) -> None:
+        with contextlib.suppress(KafkaliteError, OSError):
+            is_wanted = self.settings()["durability"] != "none" and is_free_within(self._taking_checkpoint, 0)
+            place = self.current_location()
+            if is_wanted and ((renews and place.checkpoint.exists()) or checkpoint.is_due(self.index, place)):
+                self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+
     def _take_checkpoint(self) -> None:
-        """Copy the index for a later recovery; a failure is retried with the next segment."""
+        """Copy the index for a later recovery; a failure is retried at the next check."""
         try:
             with self._taking_checkpoint:
                 if self.is_open:
-                    checkpoint.take(
+                    batches = checkpoint.take(
                         self.index,
                         self.current_location(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
+                    self.locks.write.holding(DEFAULT_TIMEOUT, self.index.write, checkpoint.set_covered, batches)
         except (KafkaliteError, OSError) as error:
             log().info("%s has no new checkpoint: %s", self.place.path, str(error))
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.errors import KafkaliteError, StoreFullError
+from kafkalite.errors import KafkaliteError
 from kafkalite.system import disk
 from tests.default.storage.cleaner.test_purge import GONE, expected_of, remove_in_every_way, verify_purged
 from tests.default.storage.kit import abandon, copy
@@ -49,13 +49,14 @@ def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name
         store, is_done = kafkalite.connect(path), False
         with Injector(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
             is_done = not store.compact(purge=True).problems
+        print(at, fault.steps[-6:])
         assert not (is_done and remains(path, GONE)), fault.struck
         tasks.forget()
         if kind.is_crash:
             abandon(store)
             store = kafkalite.connect(path)
         with store:
-            assert store.compact(purge=True).problems == ()
+            assert store.compact(purge=True).problems == (), fault.steps[-5:]
             verify_purged(store, path, expected)
         shutil.rmtree(folder)
         if fault.struck is None:
@@ -75,14 +76,9 @@ def purge_at_every_level(tmp_path: Path, name: str) -> list[bool]:
             remove_in_every_way(store)
             expected = expected_of(store)
             (folder / "ballast").write_bytes(bytes(disk.free_bytes(volume) - left))
-            try:
-                outcomes.append(not store.compact(purge=True).problems)
-            except StoreFullError:
-                outcomes.append(False)
-                (folder / "ballast").unlink()
-                store.compact(purge=True)
+            outcomes.append(not store.compact(purge=True).problems)
             assert remains(path, GONE) == {}
-            (folder / "ballast").unlink(missing_ok=True)
+            (folder / "ballast").unlink()
             verify_purged(store, path, expected)
         shutil.rmtree(folder)
     return outcomes
@@ -90,8 +86,8 @@ def purge_at_every_level(tmp_path: Path, name: str) -> list[bool]:
 
 @pytest.mark.needs("root", "mount", "unshare")
 @pytest.mark.parametrize("name", LAYOUTS)
-def test_a_purge_on_a_full_disk_completes_or_refuses(tmp_path: Path, name: str) -> None:
+def test_a_purge_on_a_full_disk_uses_the_reserve(tmp_path: Path, name: str) -> None:
     outcomes = purge_at_every_level(tmp_path, name)
     for level in range(len(outcomes)):
         LEDGER.fault(f"purge {name}", level, "disk full")
-    assert (outcomes[0], outcomes[-1]) == (False, True)
+    assert all(outcomes), "the store's reserve has room for these copies"

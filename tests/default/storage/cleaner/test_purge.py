@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreFullError
+from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFullError
 from kafkalite.formats.records import compression, kafka_v2
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage import delayed
@@ -28,14 +28,14 @@ from tests.conftest import OpenStore
 from tests.default.storage.kit import LOG, abandon, copied, flip, frames_of, patch, reboot, values
 from tests.default.storage.replica.test_follower import Leader, copies
 from tests.kit import independent_reader
-from tests.kit.manual_clock import ManualClock
+from tests.kit.manual_clock import ManualClock, until
 from tests.kit.remains import remains
 
 __all__ = ["copies"]  # fixtures
 
 GONE = rb"GONE-[a-z]+"
 HOUR = 3600
-WAYS = {b"GONE-" + way for way in (b"topic", b"trimmed", b"header", b"superseded", b"delivered", b"canceled")}
+WAYS = {b"GONE-" + way for way in b"topic trimmed header superseded delivered canceled key scheduled".split()}
 
 
 def text(word: str, size: int = 200) -> bytes:
@@ -62,8 +62,15 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
         keys=[b"KEY-trimmed", None, b"rest"],
         headers=[(), {"h": text("GONE-header")}, {"h": b"rest"}],
     )
+    events = store.topic("events", key_index=True, **settings)
+    events.append_many([text("GONE-key"), text("other")], keys=[b"KEY-deleted", b"other"])
+    events.append(text("GONE-key"), key=b"KEY-deleted")
+    events.append(text("GONE-scheduled"), key=b"KEY-deleted", delay=HOUR)
     engine = engine_of(store)
-    checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
+    while not engine.place.checkpoint.exists():
+        with contextlib.suppress(StoreBusyError):  # the cleaner's thread
+            checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
+    assert events.delete_key(b"KEY-deleted") == 3
     store.delete_topic("gone")
     trimmed.delete_records({0: 3})
 
@@ -118,7 +125,7 @@ def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path
         indexed.append_many([b"v"] * 600, keys=[b"KEY-indexed-%d" % number for number in range(600)])
         indexed.delete_records({0: 600})
         expected = expected_of(store)
-    assert len(remains(path, rb"KEY-[a-z]+")) == 3
+    assert len(remains(path, rb"KEY-[a-z]+")) == 4
     kafkalite.vacuum(path)
     assert remains(path, rb"KEY-[a-z]+") == {}
     verify_purged(open_store(path), path, expected)
@@ -261,6 +268,22 @@ def test_a_full_store_is_purged(open_store: OpenStore, path: Path) -> None:
     assert len(values(store)) == count
 
 
+def test_a_purge_without_room_for_its_copies_is_refused(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path)
+    store.topic("gone")
+    store.topic("t", max_message_bytes=4 << 20)
+    with store.transaction() as transaction:
+        transaction.send("gone", b"GONE-topic")
+        transaction.send("t", value := random.randbytes(3 << 20))
+    store.delete_topic("gone")
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(disk, "free_bytes", lambda _: 4096)
+        with pytest.raises(StoreFullError, match="no room for the copies"):
+            store.compact(purge=True)
+    assert store.compact(purge=True).problems == ()
+    assert (remains(path, GONE), values(store)) == ({}, [value])
+
+
 def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store], tmp_path: Path) -> None:
     first, second = copies
     follower = FollowerJournal(engine_of(second))
@@ -274,6 +297,17 @@ def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store
     assert remains(tmp_path / "b", GONE).keys() == WAYS
     cleaner_of(engine_of(second)).clean()
     verify_purged(second, tmp_path / "b", expected)
+
+
+def test_a_purge_renews_the_checkpoint(open_store: OpenStore, path: Path, manual_clock: ManualClock) -> None:
+    """The old one ends in a freed segment, so a recovery would read the whole journal."""
+    store = open_store(path)
+    remove_in_every_way(store)
+    store.compact(purge=True)
+    engine = engine_of(store)
+    manual_clock.advance(1)
+    until(lambda: checkpoint._last_tail(engine.place) == engine.positions().tail)
+    assert remains(path, GONE) == {}
 
 
 def test_a_replica_is_not_vacuumed(path: Path) -> None:
