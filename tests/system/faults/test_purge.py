@@ -13,6 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import KafkaliteError
+from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from tests.default.storage.cleaner.test_purge import GONE, expected_of, remove_in_every_way, verify_purged
 from tests.default.storage.kit import abandon, copy
@@ -28,6 +29,14 @@ FAULT_CLASS = "interrupted purges"
 KINDS = [
     faults.crash(), faults.torn(), faults.failing(errno.ENOSPC, lasting=True), faults.failing(errno.EIO, lasting=False)
 ]  # fmt: skip
+
+
+class WholeLinks(Injector):
+    """It tears no link: that is one write within one sector, and the format relies on it to replace an earlier link."""
+
+    def _pwritev(self, fd: int, buffers: faults.Buffers, position: int) -> int:
+        self._cuts &= position % segment.UNIT != segment.LINK_AT or len(buffers[0]) != 24
+        return super()._pwritev(fd, buffers, position)
 
 
 @pytest.fixture
@@ -47,16 +56,15 @@ def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name
         (folder := source.parent / "run").mkdir()
         path = copy(source, folder / name)
         store, is_done = kafkalite.connect(path), False
-        with Injector(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
+        with WholeLinks(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
             is_done = not store.compact(purge=True).problems
-        print(at, fault.steps[-6:])
         assert not (is_done and remains(path, GONE)), fault.struck
         tasks.forget()
         if kind.is_crash:
             abandon(store)
             store = kafkalite.connect(path)
         with store:
-            assert store.compact(purge=True).problems == (), fault.steps[-5:]
+            assert store.compact(purge=True).problems == ()
             verify_purged(store, path, expected)
         shutil.rmtree(folder)
         if fault.struck is None:

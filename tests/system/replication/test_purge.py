@@ -18,8 +18,7 @@ def test_all_replicas_are_purged_even_one_that_was_down(hosts: Hosts, tmp_path: 
     hosts.start("abc")
     until(lambda: not hosts.problems())
     assert all(remains(tmp_path / name, GONE).keys() == WAYS for name in "abc")
-    hosts.leader("a").close()
-    with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['a']}") as store:
+    with hosts.leader("a"), kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['a']}") as store:
         assert store.compact(purge=True).problems == ()
         assert [remains(tmp_path / name, GONE) for name in "abc"] == [{}] * 3
 

@@ -40,3 +40,12 @@ def test_a_partition_that_cannot_be_read_is_named(tmp_path: Path) -> None:
         result = run(path)
     assert result.exit_code == 1
     assert "topic 'users', partition 0 is not compacted further" in " ".join(result.output.split())
+
+
+def test_purge_erases_removed_records(tmp_path: Path) -> None:
+    path = tmp_path / "shop.klite"
+    with kafkalite.connect(path) as store:
+        store.topic("users").append(b"erase me")
+        store.delete_topic("users")
+    assert (run(path).exit_code, b"erase me" in path.read_bytes()) == (0, True)
+    assert (run(path, "--purge").exit_code, b"erase me" in path.read_bytes()) == (0, False)

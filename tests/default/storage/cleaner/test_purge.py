@@ -78,8 +78,9 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
 def contents(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
     """As the independent reader returns them."""
     return {
-        (name, 0): [(one.offset, one.timestamp_ms, one.key, one.value, one.headers) for one in store.topic(name).read()]
-        for name in store.topics()
+        (topic.name, at): [(one.offset, one.timestamp_ms, one.key, one.value, one.headers) for one in topic.read(at)]
+        for topic in map(store.topic, store.topics())
+        for at in range(topic.partition_count)
     }
 
 
