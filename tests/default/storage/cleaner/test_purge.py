@@ -45,7 +45,8 @@ def text(word: str, size: int = 200) -> bytes:
 
 def remove_in_every_way(store: Store, **settings: Any) -> None:
     """Leave removed records between others. A scheduled one is delivered at once, and another one stays pending."""
-    kept, gone, trimmed = (store.topic(name, **settings) for name in ("kept", "gone", "trimmed"))
+    kept, gone = store.topic("kept", **settings), store.topic("gone", **settings)
+    trimmed = store.topic("trimmed", key_index=True, **settings)
     table = store.topic("table", cleanup_policy="compact", key_index=True, **settings)
     for number in range(3):
         kept.append(text("kept", 20_000), key=b"%d" % number)
@@ -175,6 +176,18 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
     assert len(remains(path, GONE)) == 2
     assert store.compact(purge=True).problems == ()
     assert remains(path, GONE) == {}
+
+
+def test_a_segment_that_the_index_does_not_know_is_erased(open_store: OpenStore, tmp_path: Path) -> None:
+    """A power failure may undo its removal, and a replica's rebuild then leaves it there."""
+    store, first = open_store(tmp_path / "s"), tmp_path / "s" / segment.file_name(1)
+    store.topic("gone").append(b"GONE-topic")
+    store.delete_topic("gone")
+    data = first.read_bytes()
+    store.compact(purge=True)
+    first.write_bytes(data)
+    store.compact(purge=True)
+    assert not first.exists()
 
 
 def test_segments_that_a_continuous_backup_needs_are_reported(open_store: OpenStore, path: Path) -> None:
