@@ -14,7 +14,7 @@ The values of scheduled records are read from the journal.
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import groupby, islice
+from itertools import groupby, islice, takewhile
 from math import inf
 from typing import Final
 
@@ -33,7 +33,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal_logs
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import secondary
+from kafkalite.storage.index import index, secondary
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.preconditions import conflict
@@ -82,10 +82,10 @@ def queued(
     snapshot: Snapshot, journal: Journal, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS
 ) -> Iterator[Row]:
     """Yield the scheduled records of a queue that are due at `now_ms`, after the key `after`."""
-    for key, row in snapshot.states(DELAYED_LOG, queue, after):
-        if due_of(key) > now_ms:
-            return
-        yield key, internal_logs.scheduled_value(snapshot.lmdb_transaction, journal, row)
+    transaction, table = snapshot.lmdb_transaction, internal_logs.state_key(DELAYED_LOG, b"")
+    rows = index.rows(transaction, table + queue, table + max(queue, after and after + b"\0"))
+    end = table + queue + (now_ms + 1).to_bytes(8)
+    return internal_logs.records_of(transaction, journal, takewhile(lambda row: row[0] < end, rows))
 
 
 def _one_step(records: Iterator[Row]) -> list[Row]:

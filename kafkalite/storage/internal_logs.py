@@ -15,7 +15,7 @@ may enter the index, because it could not be purged: LMDB keeps old bytes in fre
 process writes them again from its own buffers.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import lmdb
@@ -56,18 +56,21 @@ def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
     return found
 
 
-def scheduled_value(transaction: lmdb.Transaction, journal: Journal, row: bytes) -> bytes:
-    """Return the value that the row of a scheduled record locates; raises `CorruptRecordError`."""
-    offset, at, size, digest = LOCATION.unpack(row)
-    found = index.batch_at(transaction, DELAYED_LOG, offset)
-    if found is None or hash64(value := journal.read(found.position + frame.HEADER_SIZE + at, size)) != digest:
-        raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is damaged: run `kafkalite repair`")
-    return value
-
-
-def record_of(transaction: lmdb.Transaction, journal: Journal, key: bytes, row: bytes) -> tuple[bytes, bytes]:
-    """Return the record of one of the logs 1 to 4 that sets a row: the inverse of `rows`."""
-    return key[2:], scheduled_value(transaction, journal, row) if key.startswith(SCHEDULED_ROWS) else row
+def records_of(
+    transaction: lmdb.Transaction, journal: Journal, some: Iterable[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records of logs 1 to 4 that set these rows: the inverse of `rows`. Raises `CorruptRecordError`."""
+    starts: dict[int, int] = {}
+    for key, value in some:
+        if not key.startswith(SCHEDULED_ROWS):
+            yield key[2:], value
+            continue
+        offset, at, size, digest = LOCATION.unpack(value)
+        if offset not in starts and (found := index.batch_at(transaction, DELAYED_LOG, offset)):
+            starts[offset] = found.position + frame.HEADER_SIZE
+        if offset not in starts or hash64(stored := journal.read(starts[offset] + at, size)) != digest:
+            raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is damaged: repair the store")
+        yield key[2:], stored
 
 
 def state_key(log_id: int, key: bytes) -> bytes:

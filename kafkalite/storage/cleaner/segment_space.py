@@ -26,7 +26,7 @@ import contextlib
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, islice, pairwise, takewhile
+from itertools import accumulate, islice, pairwise, starmap, takewhile
 from typing import Final, NamedTuple
 
 import lmdb
@@ -336,7 +336,7 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
         stored = (
             (key, row) for key in keys if (row := records[key]) is not None and row == index.get(transaction, key)
         )
-        return [internal_logs.record_of(transaction, engine.journal, key, row) for key, row in stored]
+        return list(internal_logs.records_of(transaction, engine.journal, stored))
 
     def decide(keys: Sequence[bytes], snapshot: Snapshot) -> list[Append]:
         found = current(snapshot, keys)
@@ -411,15 +411,15 @@ class _Chunk:
     def decide(self, snapshot: Snapshot) -> Sequence[Append]:
         transaction = snapshot.lmdb_transaction
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
-        records, size = [], 0
-        of_state = partial(internal_logs.record_of, transaction, self._journal)
-        record_of = catalog.record_of if self._log_id == CATALOG_LOG else of_state
+        rows, size = [], 0
         for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
-            records.append(record_of(key, value))
+            rows.append((key, value))
             self.last = key
             size += secondary.state_size(key, value)
             if size >= BYTES_PER_COMMIT:
                 break
+        of_state = internal_logs.records_of(transaction, self._journal, rows)
+        records = list(starmap(catalog.record_of, rows) if self._log_id == CATALOG_LOG else of_state)
         return [Append(self._log_id, internal_logs.batch_of(records))] if records else []
 
 
