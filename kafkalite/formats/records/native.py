@@ -23,7 +23,7 @@ import msgpack
 from kafkalite.config import MIB
 from kafkalite.errors import CorruptRecordError, SerializationError
 from kafkalite.formats.records import compression
-from kafkalite.formats.records.envelope import LOG_APPEND_TIME, Envelope, SealedBatch, seal, seal_one
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, Envelope, SealedBatch, seal, seal_one
 
 HeaderTuple = tuple[tuple[str, bytes | None], ...]
 NO_HEADERS: Final[HeaderTuple] = ()
@@ -133,8 +133,11 @@ def _no_text(error: UnicodeEncodeError) -> SerializationError:
 
 def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     """Return the columns of a native batch, offsets and timestamps absolute; raises `CorruptRecordError`."""
-    if envelope.codec:
-        payload = compression.decompress(envelope.codec, payload)
+    return unpack(envelope, compression.decompress(envelope.codec, payload))
+
+
+def unpack(envelope: Envelope, payload: bytes | memoryview) -> Columns:
+    """Like `decode`, for a payload that is already decompressed."""
     try:
         columns = msgpack.unpackb(payload, use_list=False)
         values, keys, timestamp_deltas, headers, offset_deltas = columns
@@ -151,6 +154,24 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Columns:
         _column(envelope, "values", values),
         (NO_HEADERS,) * count if headers is None else _headers(envelope, headers),
     )
+
+
+def records_at(envelope: Envelope, payload: memoryview, offsets: Sequence[int]) -> list[tuple[Any, ...]]:
+    """Return some records of a batch without gaps, with the fields of `Columns`. No other record is converted."""
+    base, _, _, _, _, attributes, _, base_ms, max_ms = envelope[:9]
+    try:
+        data = compression.decompress(attributes & CODEC_BITS, payload)
+        values, keys, deltas, headers, _ = msgpack.unpackb(data, use_list=False)
+        if attributes & LOG_APPEND_TIME:
+            base_ms, deltas = max_ms, None
+        found = []
+        for offset in offsets:
+            at = offset - base
+            timestamp_ms = base_ms + deltas[at] if deltas else base_ms
+            found.append((offset, timestamp_ms, keys[at], values[at], (headers and headers[at]) or NO_HEADERS))
+    except (ValueError, TypeError, IndexError, msgpack.exceptions.UnpackException) as error:
+        raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
+    return found
 
 
 def _headers(envelope: Envelope, headers: Any) -> list[HeaderTuple]:
