@@ -168,7 +168,7 @@ def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) ->
 
 def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
     queue = delayed.queue_of(topic)
-    return call.broker.engine.read(delayed.page, queue, after[: len(queue) + SUFFIX.size])
+    return delayed.page(call.broker.engine, queue, after[: len(queue) + SUFFIX.size])
 
 
 # Groups and the store
@@ -250,6 +250,8 @@ _ROWS: Final = (
     Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), MAINTENANCE,
            lambda call, settings: call.broker.store.alter(config=settings)),
     Method(Admin.flush, _may_write, MAINTENANCE, lambda call, _: call.broker.engine.flush()),
+    Method(Admin.compact, _needs("ALTER", "CLUSTER"), MAINTENANCE,
+           lambda call, purge: call.broker.store.compact(purge=purge)),
     Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
     Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
     Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),

@@ -22,7 +22,6 @@ from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
-from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -104,7 +103,7 @@ class _Deletion:
         self.add(found)
         scheduled = [
             (row, None)
-            for row, value in snapshot.states(DELAYED_LOG, delayed.queue_of(topic))
+            for row, value in delayed.queued(snapshot, self._engine.journal, delayed.queue_of(topic))
             if key in value and Scheduled.decode(value).key == key
         ]
         appends = delayed.appends_of(scheduled)
