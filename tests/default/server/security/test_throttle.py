@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.formats.records import envelope, native
 from kafkalite.protocol.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
@@ -212,12 +213,10 @@ def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client
     topic = store.topic("t", key_index=True)
     topic.append(bytes(105_000), key=b"k")
     alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
-    request = LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k")
-    found = client.call(LOOKUP, request)
+    found = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
     assert found.throttle_time_ms >= 500
-    batch = CommitBatch(
-        name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=found.batches[0].records
-    )
+    records = envelope.to_bytes(native.encode_one(bytes(105_000), b"k", 0, None, 0, 0))
+    batch = CommitBatch(name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=records)
     stored = client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[batch])]))
     assert stored.throttle_time_ms >= 500
     assert stored.results[0].base_offsets == (1,)
