@@ -633,7 +633,8 @@ class Topic(Generic[K, V]):
 
         The topic must have `key_index=True`. Afterward no read returns the records, and the key is new for `get` and
         `expected_key_offset`. Other records keep their offsets. A compacted topic also gets a tombstone for the key.
-        The bytes stay in the store's files until `Store.compact(purge=True)`.
+        A reader may still deliver records that it had already fetched. The bytes stay in the store's files until
+        `Store.compact(purge=True)`.
 
         Args:
             key: The key to delete.

@@ -544,10 +544,11 @@ def rebuild_sealed(place: Place) -> None:
 
 
 def _was_power_lost(place: Place, fd: int, found: Superblock) -> bool:
-    """Return whether the index is untrusted only because the machine stopped. A deleted index needs a scan of the whole
-    journal.
+    """Return whether the index is untrusted only because the machine stopped, or these files are a copy of an open
+    store. A deleted index needs a scan of the whole journal.
     """
-    return found.state is SuperblockState.OPEN and not _is_cache_kept(fd, found) and disk.path_size(place.index) > 0
+    is_same = _is_cache_kept(fd, found) and (found.device, found.journal_inode) == disk.identity(fd)
+    return found.state is SuperblockState.OPEN and not is_same and disk.path_size(place.index) > 0
 
 
 def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None:

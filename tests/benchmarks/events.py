@@ -6,6 +6,7 @@ merging affects durable appends. What kafkalite reads is compared with what SQLi
 """
 
 import argparse
+import json
 import math
 import os
 import platform
@@ -30,7 +31,7 @@ from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate, event
 
 import kafkalite
-from examples.flights.flights import Flight, read_flights
+from examples.flights.flights import HEADER, Flight, read_flights
 from kafkalite.api.store import engine_of
 from tests.benchmarks import report
 
@@ -335,22 +336,32 @@ def measure_package(outcome: Outcome, directory: Path, flights: Sequence[Flight]
         outcome.add("`eventsourcing`: replay", "µs", *least_cpu(*(partial(replay, *one) for one in both)))
 
 
+def as_json(line: bytes) -> bytes:
+    return json.dumps(
+        dict(zip(HEADER.decode().split(","), line.decode().split(","), strict=True)), separators=(",", ":")
+    ).encode()
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("flights", nargs="?", help="flights.csv of nycflights13, also packed; otherwise January")
     parser.add_argument("--events", type=int, default=EVENTS, metavar="N", help="at least 1000; default: %(default)s")
+    parser.add_argument("--csv", action="store_true", help="use CSV lines of 90 bytes as values, not JSON of 330")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where stores are created: the disk to measure")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="update the table of this page")
     options = parser.parse_args(arguments)
     if options.events < 1000:
         parser.error(f"--events {options.events} is too few: pass at least 1000")
     source = read_flights(options.flights, limit=options.events).rows
+    if not options.csv:
+        source = [one._replace(line=as_json(one.line)) for one in source]
     flights = list(islice(cycle(source), options.events))
     saved = flights[: len(flights) // 100]
     aircraft = len({flight.key for flight in source} - {None})
     outcome = Outcome(
-        f"{len(flights):,} events from {len(source):,} flights of {aircraft:,} aircraft; "
+        f"{len(flights):,} events from {len(source):,} flights of {aircraft:,} aircraft, "
+        f"{statistics.mean(len(one.line) for one in source):.0f} bytes each; "
         f"{len(saved):,} saves with `eventsourcing`."
     )
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:

@@ -229,7 +229,8 @@ class Cleaner:
         except (KafkaliteError, OSError) as error:
             log().warning("%s could not be cleaned: %s", engine.place.path, str(error))
         except Exception:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned again)
-            log().exception("%s could not be cleaned", engine.place.path)
+            if engine.is_open:  # closing releases the shared page under a cleaning in progress
+                log().exception("%s could not be cleaned", engine.place.path)
 
     # The steps
 

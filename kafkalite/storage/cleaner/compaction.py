@@ -219,6 +219,7 @@ class Merge:
     max_replaced_bytes: float = inf
     codec: int = compression.NONE
     """The copy is also compressed if any of the batches is."""
+    max_records: int = MAX_BATCH_RECORDS
     rests: list[RetainedBatch] = field(default_factory=list)
     size: int = 0
     replaced_bytes: int = 0
@@ -242,7 +243,7 @@ class Merge:
             or self._differs(rest)
             or self.replaced_bytes + rest.row.length > self.max_replaced_bytes
             or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
-            or self.count + len(rest.columns.values) > MAX_BATCH_RECORDS
+            or self.count + len(rest.columns.values) > self.max_records
             or len(self.rests) >= ROWS_PER_STEP
             or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
         )

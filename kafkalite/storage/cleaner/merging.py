@@ -14,6 +14,7 @@ Unless it is forced, merging also leaves the newest batches, and those that rete
 """
 
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from itertools import takewhile
 from typing import Final
 
@@ -23,7 +24,14 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.config import KIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import compression, native
-from kafkalite.formats.records.envelope import CODEC_BITS, DELETE_HORIZON, HEADER_SIZE, MAGIC_NATIVE, parse
+from kafkalite.formats.records.envelope import (
+    CODEC_BITS,
+    DELETE_HORIZON,
+    HEADER_SIZE,
+    MAGIC_NATIVE,
+    MAX_BATCH_RECORDS,
+    parse,
+)
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.compaction import Merge, RetainedBatch, size_of
 from kafkalite.storage.commit import Copy, Relocation
@@ -38,6 +46,7 @@ SMALL_BYTES: Final = 4 * KIB
 INDEXED_BYTES: Final = 8 * KIB
 PLAIN_BYTES: Final = 128 * KIB
 """The uncompressed size of a copy, with a key index and without."""
+INDEXED_RECORDS: Final = 24
 COPIES_PER_RETENTION: Final = 16
 """`retention_bytes` removes whole batches, so it limits their size to this part of it."""
 DUE_BATCHES: Final = 500
@@ -83,7 +92,9 @@ def merge(
     rows = takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, totals.merged))
     rests = ((row, _small_batch(engine, log_id, row, remembered, oldest_ms)) for row in _yielding(engine, rows))
     merged, count, is_stopped, next_room_check = totals.merged, 0, False, 0
-    for copies, reached in _commits(log_id, rests, max_bytes(topic), is_final=force):
+    max_records = INDEXED_RECORDS if topic.settings["key_index"] else MAX_BATCH_RECORDS
+    new_run = partial(Merge, log_id, max_bytes(topic), codec=compression.ZSTD, max_records=max_records)
+    for copies, reached in _commits(rests, new_run, is_final=force):
         if copies:
             if count >= next_room_check:
                 if engine.space.room(Priority.APPEND) < 2 * ROWS_PER_ROOM_CHECK * SMALL_BYTES:
@@ -137,19 +148,18 @@ def _small_batch(
 
 
 def _commits(
-    log_id: int, rests: Iterator[tuple[BatchRow, RetainedBatch | None]], size: int, *, is_final: bool
+    rests: Iterator[tuple[BatchRow, RetainedBatch | None]], new_run: Callable[[], Merge], *, is_final: bool
 ) -> Iterator[tuple[list[Copy], int]]:
     """Yield the copies for each commit, and the offset up to which they settle the log. The batches of an incomplete
     last copy wait for more, unless this `is_final`.
     """
-    copies, run, reached = list[Copy](), Merge(log_id, size, codec=compression.ZSTD), 0
-    count = 0
+    copies, run, reached, count = list[Copy](), new_run(), 0, 0
     for row, rest in rests:
         if rest is None or not run.accepts(rest):
             copies += run.copies()
             count += len(run.rests) + (rest is None)
             reached = row.last_offset + 1 if rest is None else rest.envelope.base_offset
-            run = Merge(log_id, size, codec=compression.ZSTD)
+            run = new_run()
             if count >= ROWS_PER_COMMIT:
                 yield copies, reached
                 copies, count = [], 0

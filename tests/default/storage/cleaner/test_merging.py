@@ -57,7 +57,7 @@ def test_readers_get_the_same_records(store: Store, path: Path) -> None:
     size = sum(one.batch_length for one in stored(store))
     assert store.compact().merged == 400
     assert (seen(topic), list(topic.read(key=b"2")), list(map(topic.offsets_for_time, times))) == before
-    assert sum(one.batch_length for one in stored(store)) < size / 8
+    assert sum(one.batch_length for one in stored(store)) < size / 6
     store.flush()
     assert len(independent_reader.read(path)["t", 0]) == 400
     topic.delete_records({0: 17})
@@ -123,7 +123,7 @@ def test_the_background_leaves_the_newest_and_merges_each_record_once(store: Sto
     fill(topic, merging.DUE_BATCHES)
     manual_clock.advance(INTERVAL)
     counts = [one.count for one in stored(store)]
-    assert counts[0] > 40
+    assert counts[0] == merging.INDEXED_RECORDS
     assert counts[-merging.NEWEST_OFFSETS :] == [1] * merging.NEWEST_OFFSETS
     assert store.compact().merged == counts.count(1)
     assert store.compact().merged == 0

@@ -1,5 +1,6 @@
 """Checkpoints: recovery from one gives the same index as a full scan."""
 
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -107,6 +108,20 @@ def test_recovery_resumes_from_a_checkpoint(
         assert store.check().ok
     store.close()
     assert recoveries == [True, True]
+
+
+def test_a_copy_of_an_open_store_resumes_from_its_checkpoint(path: Path, recoveries: Recoveries) -> None:
+    original, copy = (path.parent / name / path.name for name in ("original", "copy"))
+    original.parent.mkdir()
+    with kafkalite.connect(original) as store:
+        life(store, "before")
+        take(store)
+        store.topic("t").append(b"after")
+        expected = rows(store)
+        shutil.copytree(original.parent, copy.parent, ignore=shutil.ignore_patterns("*run"))
+    with kafkalite.connect(copy) as store:
+        assert rows(store) == expected
+    assert recoveries == [True]
 
 
 def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
