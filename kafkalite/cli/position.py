@@ -8,10 +8,12 @@
     @-1h  @-1d12h                               a time before now: ms, s, m, h, d, w
 
 rpk uses the same syntax. A number applies to each partition that is read, and is clamped to its offsets.
+With `--key`, -10 and +10 count the records of that key.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Literal, NamedTuple
 
@@ -38,14 +40,19 @@ class PositionSpec(NamedTuple):
     kind: Literal["earliest", "latest", "offset", "after_first", "before_last", "time", "ago"]
     value: Any = None
 
-    def resolve(self, topic: kafkalite.Topic[Any, Any], bounds: Bounds) -> Any:
-        """Return the position for `Topic.read`: a time, or an offset for each partition in `bounds`."""
+    def resolve(
+        self, topic: kafkalite.Topic[Any, Any], bounds: Bounds, key: bytes | None = None, *, is_chosen: bool = False
+    ) -> Any:
+        """Return the position for `Topic.read`: a time, or an offset for each partition in `bounds`.
+
+        With a key, only its records are counted. If the partitions were chosen, they need not be the key's.
+        """
         if self.kind in ("time", "ago"):
             return self.value
         if self.kind == "before_last":
-            return _before_last(topic, bounds, self.value)
+            return _before_last(topic, bounds, self.value, key, is_chosen=is_chosen)
         if self.kind == "after_first":
-            return {number: _after_first(topic, number, *both, self.value) for number, both in bounds.items()}
+            return {number: _after_first(topic, number, *both, self.value, key) for number, both in bounds.items()}
         return {
             partition: self._offset(*both, is_only_partition=len(bounds) == 1) for partition, both in bounds.items()
         }
@@ -59,21 +66,30 @@ class PositionSpec(NamedTuple):
         )  # for one partition, a wrong offset is an error
 
 
-def _before_last(topic: kafkalite.Topic[Any, Any], bounds: Bounds, count: int) -> dict[int, int]:
+def _before_last(
+    topic: kafkalite.Topic[Any, Any], bounds: Bounds, count: int, key: bytes | None, *, is_chosen: bool
+) -> dict[int, int]:
     """Return where the last `count` records of each partition start. Not every offset has a record."""
     if all(count >= end - start for start, end in bounds.values()):
         return {partition: start for partition, (start, _) in bounds.items()}
     offsets = {partition: end for partition, (_, end) in bounds.items()}
-    for record in topic.tail(count) if count else ():
+    records: Iterable[kafkalite.Record[Any, Any]]
+    if key is not None and is_chosen and topic.settings.get("key_index"):
+        records = [one for number in bounds for one in deque(topic.read(number, key=key), count)]
+    else:
+        records = topic.tail(count, key=key) if count else ()
+    for record in records:
         if record.offset < offsets.get(record.partition, 0):
             offsets[record.partition] = record.offset
     return offsets
 
 
-def _after_first(topic: kafkalite.Topic[Any, Any], partition: int, start: int, end: int, count: int) -> int:
+def _after_first(
+    topic: kafkalite.Topic[Any, Any], partition: int, start: int, end: int, count: int, key: bytes | None
+) -> int:
     """Return the offset of the record that follows the first `count` records, or else the end."""
     if count < end - start:
-        for batch in topic.batches(partition, start=start, until=end):
+        for batch in topic.batches(partition, key=key, start=start, until=end):
             if count < len(batch):
                 return batch[count].offset
             count -= len(batch)

@@ -86,7 +86,8 @@ class RecordOperations:
             return _row(record, key, value, wanted.type) | {"fields": cells, "hit": wanted.hit(record)}
 
         backward = selection.start == "newest" and not follow
-        result = search.search(handle, cursor, wanted.matches, describe, limit, backward=backward)
+        keys = wanted.raw_keys() if selection.key and handle.settings.get("key_index") else ()
+        result = search.search(handle, cursor, wanted.matches, describe, limit, backward=backward, keys=keys)
         return result._asdict() | {"fields": list(fields)[:MAX_FIELDS], "skipped": skipped, "topic_id": handle.topic_id}
 
     def record(self, topic: str, partition: int, offset: int, selection: Selection) -> Row:

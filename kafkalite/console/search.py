@@ -4,6 +4,8 @@ A search reads in rounds. Each round reads one window of offsets, twice as large
 may still have one of the next matches. A match is returned only when no partition can have an earlier one, so a busy
 partition and a quiet one interleave correctly.
 
+If the topic has a key index, a search for a key reads only that key's records in each window.
+
 A search ends when it has enough matches, at the end of the topic, or after `SEARCH_SECONDS`. It returns a cursor that
 the next call resumes from, so the page can show the progress of a long search and stop it. Following a topic repeats
 the forward search.
@@ -13,7 +15,7 @@ import contextlib
 import json
 import math
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from heapq import merge
@@ -21,7 +23,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 import kafkalite
-from kafkalite.console.display import full_text, render, searchable_text
+from kafkalite.console.display import LONG_BYTES, full_text, render, searchable_text
 from kafkalite.console.listing import Row
 from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables.readers import offset_ranges
@@ -92,6 +94,18 @@ class RecordFilter:
             with contextlib.suppress(Exception):  # the header is a coincidence, or the schema is missing
                 return self._schemas.to_json(data, key_of)
         return data
+
+    def raw_keys(self) -> set[bytes]:
+        """Return all keys that can match, or none if they cannot be listed: JSON has many spellings."""
+        text = self._keys[0] if self._keys else ""
+        if not text or text.lstrip().startswith(("{", "[")) or (self._schemas and self._schemas.may_have_keys()):
+            return set()
+        keys = {one.encode(errors="replace") for one in self._keys}
+        with contextlib.suppress(ValueError, OverflowError):
+            keys.add(int(text).to_bytes(LONG_BYTES, signed=True))
+        with contextlib.suppress(ValueError):
+            keys.add(bytes.fromhex(text))
+        return keys
 
     def matches(self, record: RawRecord) -> bool:
         """Return whether a record matches."""
@@ -177,6 +191,8 @@ class _Scan:
     """Only rows are kept, so that large values do not accumulate in memory."""
     frontier: float = -math.inf
     """The `order` of the last record that was read."""
+    keys: Sequence[bytes] = ()
+    """The keys to look up in the key index, instead of reading all records."""
 
     def entries(self) -> Iterator[_Entry]:
         yield from self.matches
@@ -186,12 +202,19 @@ class _Scan:
 
 def search(
     topic: Raw, cursor: Cursor, matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row], limit: int,
-    *, backward: bool,
+    *, backward: bool, keys: Collection[bytes] = (),
 ) -> SearchResult:  # fmt: skip
-    """Find up to `limit` records, starting at a cursor, and return the row that `describe` makes of each."""
+    """Find up to `limit` records, starting at a cursor, and return the row that `describe` makes of each.
+
+    With `keys`, only their records are read. The topic must have a key index.
+    """
     window = max(2, -(-limit // max(1, len(cursor))))
     scans = {number: _Scan(number, one, window) for number, one in _unread(topic, cursor, backward=backward).items()}
     total, deadline = sum(len(scan.unread) for scan in scans.values()), None
+    for scan in scans.values() if keys else ():
+        offsets = scan.unread[:: scan.unread.step]
+        scan.keys = [key for key in keys if offsets and any(_history(topic, scan.partition, key, offsets))]
+        scan.unread = scan.unread if scan.keys else scan.unread[len(offsets) :]
     taken: list[_Entry] = []
     pending = [scan for scan in scans.values() if scan.unread]
     while pending and (deadline is None or monotonic() < deadline):
@@ -227,6 +250,10 @@ def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
     return unread
 
 
+def _history(topic: Raw, partition: int, key: bytes, offsets: range) -> Iterator[RawRecord]:
+    return topic.read(partition, key=key, start=offsets.start, until=offsets.stop)
+
+
 def _read_windows(
     topic: Raw, scans: Sequence[_Scan], matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row],
     *, backward: bool,
@@ -236,13 +263,18 @@ def _read_windows(
     windows = {scan.partition: scan.unread[: scan.window][::sign] for scan in scans}
     found: dict[int, list[_Entry]] = {number: [] for number in windows}
     frontiers: dict[int, int] = {}
-    for batch in topic.batches(
-        start={number: one.start for number, one in windows.items()},
-        until={number: one.stop for number, one in windows.items()},
-    ):
-        number = batch.partition
-        if len(batch) and not (backward and number in frontiers):
-            frontiers[number] = sign * batch.timestamps_ms[0 if backward else -1]
+    batches: Iterable[Sequence[RawRecord]]
+    if scans[0].keys:
+        reads = ([_history(topic, one.partition, key, windows[one.partition]) for key in one.keys] for one in scans)
+        batches = ([record] for some in reads for record in merge(*some))
+    else:
+        starts = {number: one.start for number, one in windows.items()}
+        batches = topic.batches(start=starts, until={number: one.stop for number, one in windows.items()})
+    for batch in filter(None, batches):
+        edge = batch[0 if backward else -1]
+        number = edge.partition
+        if not (backward and number in frontiers):
+            frontiers[number] = sign * edge.timestamp_ms
         found[number] += [
             _Entry(sign * one.timestamp_ms, is_frontier=False, partition=number, offset=one.offset, row=describe(one))
             for one in batch

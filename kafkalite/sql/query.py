@@ -66,12 +66,12 @@ class _Source:
 
     def __init__(self, topic: SourceTopic, usage: columns.ColumnUsage) -> None:
         self.topic = topic
-        self._records = StoredRecords(topic)
+        self.layout = topic.initial_layout(usage.names)
+        self._records = StoredRecords(topic, self.layout)
         self._has_star = usage.has_star
         self._uses_all_fields = usage.has_star or "_error" in map(str.lower, usage.names)
         self._occurs_once = usage.tables.count(topic.name.lower()) == 1
         self._is_verified = False
-        self.layout = topic.initial_layout(usage.names)
         infer(self.layout, self._records.sample(), self._records())
         self.table = self.new_table()
 

@@ -1,13 +1,13 @@
-"""Scans a topic for a query, skipping the partitions, offsets and timestamps that its condition excludes."""
+"""Scans a topic for a query, skipping the partitions, offsets, timestamps and keys that its condition excludes."""
 
 from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
 
-from kafkalite.formats.tables.chunk import Chunk, from_batches, from_records, latest
-from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, sample
-from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches, from_records, latest
+from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
+from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, offset_ranges, read_ranges
 from kafkalite.model import EPOCH
 from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
@@ -16,7 +16,8 @@ from kafkalite.sql.topics import RawTopic, SourceTopic
 class StoredRecords:
     """The records that a topic has when the query is prepared. For a compacted topic, the last record of each key."""
 
-    def __init__(self, topic: SourceTopic) -> None:
+    def __init__(self, topic: SourceTopic, layout: Layout) -> None:
+        self._layout = layout
         self._topic = topic
         self._ranges = offset_ranges(topic.raw)
         self._state: list[Chunk] | None = None
@@ -24,9 +25,13 @@ class StoredRecords:
     def __call__(self, condition: Condition | None = None, *, repeatable: bool = False) -> Iterator[Chunk]:
         """Read the records that may satisfy a condition. With `repeatable`, later calls return the same records."""
         topic, ranges = self._topic, self._ranges
+        key = condition.key(self._layout) if condition is not None and topic.has_key_index else None
         if not topic.is_compacted:
             ranges = ranges if condition is None else prune(topic.raw, ranges, condition)
-            yield from from_batches(read_ranges(topic.raw, ranges))
+            yield from from_batches(read_ranges(topic.raw, ranges) if key is None else _history(topic.raw, ranges, key))
+            return
+        if key is not None and self._state is None and not repeatable:
+            yield from from_records(filter(None, (topic.raw.get(key, partition=number) for number in ranges)))
             return
         if self._state is None and (repeatable or not topic.has_key_index):
             self._state = list(self._current_state())
@@ -34,7 +39,10 @@ class StoredRecords:
 
     def sample(self) -> Iterator[Chunk]:
         """Read some records. Those of a compacted topic that were replaced must not affect its columns."""
-        return islice(self(), 1) if self._topic.is_compacted else sample(self._topic.raw)
+        topic = self._topic
+        if topic.is_compacted and topic.has_key_index and sum(map(len, self._ranges.values())) > CHUNK_RECORDS:
+            return latest(from_records(topic.raw.tail(SAMPLE_RECORDS // len(self._ranges) + 1)))  # it lists no keys
+        return islice(self(), 1) if topic.is_compacted else sample(topic.raw)
 
     def _current_state(self) -> Iterator[Chunk]:
         raw = self._topic.raw
@@ -43,6 +51,12 @@ class StoredRecords:
         # Read past the original end: compaction may remove a record as soon as its key has a later one.
         unbounded = {number: range(offsets.start, MAX_OFFSET) for number, offsets in self._ranges.items() if offsets}
         return latest(from_batches(read_ranges(raw, unbounded)))
+
+
+def _history(topic: RawTopic, ranges: dict[int, range], key: bytes) -> Iterator[RawBatch]:
+    """Read a key in every partition, because a producer may have chosen one."""
+    for number, offsets in ranges.items():
+        yield from topic.batches(number, key=key, start=offsets.start, until=offsets.stop) if offsets else ()
 
 
 def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> dict[int, range]:

@@ -151,6 +151,11 @@ class Condition:
         text = str(expression)
         self.names = [name for name in schema.names if name in text and _uses_column(expression, schema, name)]
 
+    def key(self, layout: Layout) -> bytes | None:
+        """Return the key that all records that satisfy the condition have, if it is certain."""
+        equal: dict[str, Any] = ds.get_partition_keys(self._expression)
+        return equal.get("_key_bytes", layout.key_bytes(equal.get("_key")))  # type: ignore[no-any-return]
+
     def may_hold(self, partition: int | None, start: int, end: int, first_ms: int, last_ms: int) -> bool:
         """Return whether a record in these ranges can satisfy the condition. `partition=None` means any."""
         guarantee = (_offset >= _offset_scalar(start)) & (_offset < _offset_scalar(end))

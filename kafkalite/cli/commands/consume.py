@@ -67,7 +67,13 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     metavar="N",
     help="Read only this partition. May be repeated.",
 )
-@click.option("-k", "--key", metavar="KEY", help="Print only the records of this key.")
+@click.option(
+    "-k",
+    "--key",
+    metavar="KEY",
+    help="Print only the records of this key; -o -10 is its last ten. With key.index=true, this reads no other "
+    "records, and only the key's partition unless --partition is given.",
+)
 @click.option(
     "--latest", is_flag=True,
     help="Print only the last record of each key, or of --key. The topic needs key.index=true.",
@@ -200,7 +206,7 @@ def _scans(
     *,
     follow: bool,
 ) -> Iterator[ReadRange]:
-    """Yield the scans in order. If a position is a time, each requested partition gets its own scan."""
+    """Yield the scans in order. With a key, or if a position is a time, each requested partition gets its own scan."""
     for name in dict.fromkeys(names):
         topic = get_topic(opened, name)
         known = bounds_of(topic)
@@ -212,11 +218,10 @@ def _scans(
         wanted = sorted(set(partitions) or set(known))
         bounds = {number: known[number] for number in wanted}
         is_whole = follow and not partitions and start.kind in ("earliest", "latest")
-        begin = (
-            start.kind if is_whole else start.resolve(topic, bounds)
-        )  # a mapping would exclude partitions added later
-        finish = None if follow else "end" if until is None else until.resolve(topic, bounds)
-        if partitions and not isinstance(begin, dict):
+        resolve = partial(PositionSpec.resolve, topic=topic, bounds=bounds, key=key, is_chosen=bool(partitions))
+        begin = start.kind if is_whole else resolve(start)  # a mapping would exclude partitions added later
+        finish = None if follow else "end" if until is None else resolve(until)
+        if partitions and (key is not None or not isinstance(begin, dict)):
             yield from (ReadRange(topic, number, begin, _part(finish, number), key) for number in wanted)
         else:
             yield ReadRange(topic, None, begin, finish, key)

@@ -116,7 +116,7 @@ class Layout:
         self._words, self._folded_words = set(words), set(map(fold, words))
         self._known = dict(known or {})
         key_type, _, key_format = self._known.get("_key", "").partition(_KEY_FORMAT)
-        schemas = Schemas(store)
+        self._schemas = schemas = Schemas(store)
         self._keys = Loader(_KEY_SERDES.get(key_format, serdes[0]), schemas, topic)
         self._values = Loader(serdes[1], schemas)
         if key_format and self._keys.format != key_format:
@@ -178,6 +178,15 @@ class Layout:
 
     def _shown_kind(self, column: Column) -> Kind:
         return kinds.TEXT if column is self.key and column.kind is UNKNOWN else column.kind
+
+    def key_bytes(self, value: object) -> bytes | None:
+        """Return the only key whose `_key` can equal a value, or None if there may be several."""
+        if type(value) is int and self._keys.format == "int":
+            return IntSerde().serialize(value)
+        if type(value) is not str or self.key.kind is not kinds.TEXT or self._keys.format not in ("bytes", "str"):
+            return None
+        with self._lock:
+            return None if self._keys.format == "bytes" and self._schemas.may_have_keys() else to_bytes(value)
 
     def types(self) -> dict[str, str]:
         """Return the SQL type of each field and of the key."""

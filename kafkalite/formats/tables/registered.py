@@ -15,7 +15,13 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from kafkalite.errors import DeserializationError, UnknownTopicError, UnsupportedError, missing_extra
+from kafkalite.errors import (
+    DeserializationError,
+    StorePermissionError,
+    UnknownTopicError,
+    UnsupportedError,
+    missing_extra,
+)
 from kafkalite.formats import decoded
 from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
 
@@ -90,6 +96,15 @@ class Schemas:
         if _schema_id(data) not in self._key_ids:
             self._catch_up()
         return _schema_id(data) in self._key_ids or f"{topic}-key" in self._subjects
+
+    def may_have_keys(self) -> bool:
+        """Return whether any key of the store may be in the wire format. Then a key's text does not give its bytes."""
+        self.expire()
+        try:
+            self._catch_up()
+        except StorePermissionError:
+            return True
+        return bool(self._key_ids)
 
     def schema_of(self, data: bytes) -> Schema:
         """Return the schema that the header names. Raises `DeserializationError`, which may be `UnreadableError`."""

@@ -126,7 +126,7 @@ class SharePartitionReader:
                         (one + 1, other - 1) for one, other in pairwise([expected - 1, *offsets]) if other > one + 1
                     ]
                 expected = offsets[-1] + 1
-                record_bytes = header.batch_length // max(1, header.count)
+                record_bytes = max(header.batch_length // header.count, len(columns.values[0] or b""))  # if compressed
                 batches.append(AcquiredBatch(fetched, acquired.delivery_count, acquired.until_ms, record_bytes))
                 if max_bytes is not None and size >= max_bytes and expected <= last:
                     return ReadResult(batches, gaps, size, expected)

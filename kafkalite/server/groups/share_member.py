@@ -5,22 +5,26 @@ share one queue. A member has a file, as each embedded member has: when the serv
 released.
 
 A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. Control
-records and aborted transactions, which the client would not see, are finished here.
+records and aborted transactions, which the client would not see, are finished here. Each record of a merged
+batch counts toward the limits as a batch of its own, so that merging does not give a member more work.
 """
 
 import functools
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.common.encoder import header_size
 from kafkalite.common.operation import Operation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
+from kafkalite.formats.records.batch import decode
 from kafkalite.formats.records.envelope import Envelope
+from kafkalite.local.read.log_reader import between
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
@@ -30,9 +34,13 @@ from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.storage import group_config
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.member_file import MemberFile, new_name
 from kafkalite.system.wakeup import Interest
+
+BATCH_BYTES: Final = 72
+"""The size of a small batch with one record, without its key, value and headers."""
 
 PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
@@ -51,12 +59,15 @@ class AcquiredPartition:
     acquired: list[Acquired] = field(default_factory=list)
     last_batch: int = -1
     """Base offset of the last batch."""
+    size: int = 0
+    """The bytes that count toward the request's limit."""
 
     def add(self, header: Envelope, batch: bytes | memoryview, acquired: Acquired) -> None:
         """Add records of a batch that may already be included."""
         if header.base_offset > self.last_batch:
             self.batches.append(batch)
             self.last_batch = header.base_offset
+            self.size += len(batch)
         self.acquired.append(acquired)
 
 
@@ -303,9 +314,9 @@ class ServedMember:
             if size >= max_bytes > 0:
                 acknowledgements = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
             else:
-                before = len(taken.batches)
+                before = taken.size
                 acknowledgements = self._read_run(key, acquired, taken, max_bytes - size)
-                size += sum(map(len, taken.batches[before:]))
+                size += taken.size - before
             if acknowledgements:
                 undelivered.setdefault(key, []).extend(acknowledgements)
         if undelivered:
@@ -325,21 +336,45 @@ class ServedMember:
                 Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE if is_damaged else AcknowledgeType.RETURN)
             ]
         acknowledgements: list[Acknowledgement] = []
-        offset, read_to = run.first, run.first - 1
+        offset, read_to, max_size = run.first, run.first - 1, taken.size + max_bytes
         for header, batch in _committed(fetched):
             read_to = min(header.last_offset, run.last)
             if batch is None or header.base_offset > run.last:
                 continue
             first = max(offset, header.base_offset)
+            room, is_copy = max_size - taken.size, header.count > 1 and self._is_copy(key, header)
+            if is_copy and len(batch) + BATCH_BYTES * header.count > room:
+                read_to = _last_fitting(batch, first, read_to, room)
+            if offset > run.first and (read_to < first or (len(batch) > room and not is_copy)):
+                read_to = first - 1
+                break
             if first > offset:
                 acknowledgements.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
+            read_to = max(first, read_to)
             taken.add(header, batch, Acquired(first, read_to, run.delivery_count, run.until_ms))
+            taken.size += BATCH_BYTES * (read_to - first) if is_copy else 0
             offset = read_to + 1
+            if read_to < header.last_offset:
+                break
         if read_to >= offset:
             acknowledgements.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
         if read_to < run.last:
             acknowledgements.append(Acknowledgement(read_to + 1, run.last, AcknowledgeType.RETURN))
         return acknowledgements
+
+    def _is_copy(self, key: SharePartitionKey, header: Envelope) -> bool:
+        first, last = self._engine.read(Snapshot.batch_bounds, key.log_id, header.last_offset)
+        return first == last
+
+
+def _last_fitting(batch: bytes | memoryview, first: int, last: int, max_bytes: int) -> int:
+    """Return the last offset up to which these records would fit if each were a batch, as before they were merged."""
+    columns = between(decode(memoryview(batch))[1], first, last + 1)
+    for offset, _, key, value, headers in zip(*columns, strict=True):
+        max_bytes -= BATCH_BYTES + len(key or b"") + len(value or b"") + header_size(headers) + 3 * len(headers)
+        if max_bytes < 0:
+            return int(offset) - 1
+    return last
 
 
 def _committed(fetched: FetchedPartition) -> Iterator[tuple[Envelope, bytes | memoryview | None]]:

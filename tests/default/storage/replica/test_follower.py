@@ -353,3 +353,39 @@ def test_the_index_of_a_killed_replica_without_commits_is_rebuilt(tmp_path: Path
         Leader(engine_of(store), 2)
         assert store.topic("t").append(b"first").offset == 0
         assert store.check().ok
+
+
+def test_key_histories_match_after_merging_deleting_and_a_failover(copies: list[Store]) -> None:
+    keys, expected = [b"a", b"b", b"c"], list[tuple[int, bytes]]()
+    for epoch, gone in enumerate(keys, 1):
+        leader, follower = copies if epoch % 2 else copies[::-1]
+        engine_of(follower).follow()
+        Leader(engine_of(leader), epoch, FollowerJournal(engine_of(follower)))
+        topic = leader.topic("keyed", key_index=True)
+        for count in (120, 5):  # the key is deleted from merged batches and from others
+            leader.compact()
+            expected += [
+                (topic.append(b"v", key=key).offset, key) for key in itertools.islice(itertools.cycle(keys), count)
+            ]
+        assert topic.delete_key(gone) == sum(key == gone for _, key in expected)
+        expected = [one for one in expected if one[1] != gone]
+        for store in copies:
+            assert [(one.offset, one.key) for one in store.topic("keyed").read()] == expected
+            found = [(one.offset, key) for key in keys for one in store.topic("keyed").read(key=key)]
+            assert sorted(found) == expected
+            assert store.check().ok
+
+
+@pytest.mark.parametrize("is_shipped", [False, True])
+def test_the_next_leader_decides_an_unconfirmed_deletion(copies: list[Store], is_shipped: bool) -> None:
+    first, second = copies
+    leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
+    first.topic("keyed", key_index=True).append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"a"])
+    leader.followers, leader.loses_answers = leader.followers if is_shipped else (), True
+    with pytest.raises(OutcomeUnknownError):
+        first.topic("keyed").delete_key(b"a")
+    engine_of(first).follow()
+    Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))
+    for store in copies:
+        assert [one.offset for one in store.topic("keyed").read(key=b"a")] == ([] if is_shipped else [0, 2])
+    assert contents(first) == contents(second)
