@@ -123,6 +123,7 @@ def test_full_batch_is_committed_by_the_sender(store: Store, manual_clock: Manua
 
 
 @pytest.mark.parametrize("batch_size", [0, 1])
+@pytest.mark.usefixtures("stored_batches")
 def test_batch_size_0_commits_each_record_immediately(store: Store, batch_size: int) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR, batch_size=batch_size) as producer:
@@ -153,6 +154,7 @@ def test_flush_commits_all_topics_and_may_be_called_with_nothing_to_do(store: St
         producer.flush(timeout=0)
 
 
+@pytest.mark.usefixtures("stored_batches")
 def test_records_share_a_batch_and_keyless_records_are_sticky(store: Store) -> None:
     topic = store.topic("t", partitions=4)
     with store.producer(linger_ms=AN_HOUR) as producer:
