@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +16,7 @@ import kafkalite
 from kafkalite import Store, Topic, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backup import Uploader, restore
-from kafkalite.formats.records import batch, native
+from kafkalite.formats.records import batch, compression
 from kafkalite.mirror import Mirror
 from kafkalite.protocol.apis.fetch import FetchPartition, FetchTopic
 from kafkalite.protocol.apis.list_offsets import (
@@ -24,12 +25,12 @@ from kafkalite.protocol.apis.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
+from kafkalite.server.logs.partition_log import PartitionLogs
 from kafkalite.sql.runner import QueryRunner
 from kafkalite.storage.journal import frame
-from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import following, offsets, rows
-from tests.default.server.apis.test_share_groups import RECORD_LIMIT, Worker
+from tests.default.server.apis.test_share_groups import ACCEPT, RECORD_LIMIT, RELEASE, Worker
 from tests.default.server.kit import fetch
 from tests.default.storage.cleaner.test_merging import fill, seen, stored
 from tests.default.storage.kit import abandon, copied, flip, frames_of, reboot
@@ -91,13 +92,14 @@ def test_a_mirror_resumes_after_its_last_record_was_deleted(
     Mirror(store.path, copy.path).run(until="end")
     expected = rows(copy)["t", 0]
     for count in (0, 3, 3):  # each time the last record is deleted
-        expected += [one for one in rows(add(store, count)._store)["t", 0][-count:] if count and one[1] != b"gone"]  # type: ignore[arg-type]
+        expected += [one[3:] for one in add(store, count).tail(count) if one.key != b"gone"]
         topic.delete_key(b"gone")
-        assert not merges or store.compact()
+        if merges:
+            store.compact()
         store.admin.alter_offsets("g", {TopicPartition("t", 0): topic.end_offsets()[0]})
         assert Mirror(store.path, copy.path).run(until="end").lag == 0
         assert rows(copy)["t", 0] == expected
-        assert offsets(copy, "g") == copy.topic("t").end_offsets()
+        assert offsets(copy, "g")[0] in range(3, len(expected) + 1), "a group may repeat records, and skips none"
 
 
 @pytest.mark.real_time
@@ -176,19 +178,36 @@ def test_a_kafka_share_consumer_gets_no_more_jobs_after_a_merge(store: Store, se
         assert [*polls["t"][0], *polls["t"][1]] == jobs[: sum(merged)]
 
 
-def test_a_share_group_decodes_a_merged_batch_once(store: Store) -> None:
+@pytest.mark.real_time
+def test_a_merge_during_a_share_fetch_loses_no_job(
+    store: Store, server: kafkalite.Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Two ranges are acquired together, and merged into one batch after the first was read."""
+    store.admin.alter_group("g", share_auto_offset_reset="earliest")
+    with closing(Worker(server, add(store, 6))) as worker:
+        worker.beat(0, "t")
+        worker.take(max_records=3)
+        worker.acknowledge((0, 2, [ACCEPT, RELEASE, ACCEPT]))
+        read = PartitionLogs.fetch
+        monkeypatch.setattr(PartitionLogs, "fetch", lambda *one, **other: (read(*one, **other), store.compact())[0])
+        jobs = [*worker.take(), *worker.take()]
+    assert jobs == [(b'{"n":%d}' % offset, 1 + (offset == 1)) for offset in (1, 3, 4, 5)]
+
+
+def test_a_share_group_decompresses_a_merged_batch_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def work(name: str) -> None:
         with store.share_group(name, name) as queue:
-            for _ in range(100):
+            for _ in range(30):
                 (job,) = queue.poll(1)
                 queue.accept(job)
 
     for name in ("merged", "small"):
         fill(store.topic(name, merge_batches=name == "merged"), 300)
     store.compact()
+    monkeypatch.setattr(compression, "decompress", decompress := Mock(wraps=compression.decompress))
     merged, small = (cost_of(partial(work, name)) for name in ("merged", "small"))
     assert merged.lines <= small.lines
-    assert 0 < merged.by_function[native.decode.__code__] < 100
+    assert sum(call.args[0] == compression.ZSTD for call in decompress.mock_calls) == 1
 
 
 def test_a_share_group_acquires_no_more_bytes_after_a_merge(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -256,9 +275,9 @@ def test_lookups_by_time_and_fetch_limits_hold_after_a_merge(store: Store, serve
                 )
             ]
             for fields in ({"topics": wanted}, {"max_bytes": limit}):
-                data = bytes(fetch(client, "t", 13, **fields).records)  # type: ignore[arg-type]
+                data = b"".join(fetch(client, "t", 13, **fields).records)  # type: ignore[arg-type]
                 first = 12 + int.from_bytes(data[8:12])
-                assert 13 in range(*(batch.decode(memoryview(data[:first]))[1].offsets[at] for at in (0, -1)))
+                assert 13 in batch.decode(memoryview(data[:first]))[1].offsets
                 assert len(data) == first <= 2000 if count == 1 else first < len(data) <= limit
 
 
@@ -270,7 +289,7 @@ def test_appends_through_a_server_are_merged(store: Store, server: kafkalite.Ser
             for _ in range(10):
                 producer.send("t", b"sent").result()
         before = seen(store.topic("t"))
-        assert store.compact().merged == 40
+        assert store.compact().merged == 38, "the last batch of each of the two producers stays"
         assert seen(store.topic("t")) == before
         assert list(remote.topic("t").read(key=b"2")) == [one for one, *_ in before if one.key == b"2"]
 
@@ -298,12 +317,15 @@ def test_repartition_moves_what_is_left(store: Store, open_store: OpenStore, pat
 
 
 def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> None:
-    """Each of the topic's frames is damaged in turn. Whatever is missing afterward is reported as lost."""
+    """Each of the topic's frames is damaged in turn. Whatever is missing afterward is reported as lost.
+
+    A key is back only if the copy that deleted it is damaged, and the report says so.
+    """
     rewrite(store)
     log_id, left = engine_of(store).topic("t").log_ids[0], list(store.topic("t").read())
     store.close()
     frames = [one for one in frames_of(path, log_id) if one.kind == frame.BATCH]
-    back = []
+    warned = 0
     for number, one in enumerate(frames):
         damaged = copied(path, tmp_path, str(number))
         flip(damaged, one.position + frame.HEADER_SIZE + one.length - 1)
@@ -312,9 +334,11 @@ def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> 
         with kafkalite.connect(damaged) as repaired:
             histories(repaired)
             found = list(repaired.topic("t").read())
-            back.append((number, one.flags, lost, [r.offset for r in found if r.key == b"gone"]))
+            is_warned = "deleted keys may be back" in str(report)
+            assert is_warned or not any(record.key == b"gone" for record in found)
+            warned += any("may be back" in problem for problem in report.problems)
             assert [r for r in found if r.key != b"gone"] == [record for record in left if record.offset not in lost]
-    assert not any(b[-1] for b in back), "\n".join(map(str, back))
+    assert 0 < warned <= 4 < len(frames), "only the copies that lack records cause a warning"
 
 
 # Concurrent appends

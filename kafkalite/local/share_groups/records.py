@@ -150,8 +150,8 @@ class SharePartitionReader:
             batch = self._batch_at(offset, last + 1)
             if batch is None:
                 return
-            offset = max(offset, batch.envelope.last_offset + 1)
-            if not batch.envelope.is_control:
+            first, offset = offset, max(offset, batch.envelope.last_offset + 1)
+            if not batch.envelope.is_control:  # it may have been merged with the previous one since
                 columns = log_reader.between(batch.columns, first, last + 1)
                 if columns.values:
                     yield batch.envelope, columns

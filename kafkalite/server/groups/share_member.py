@@ -57,16 +57,20 @@ class AcquiredPartition:
     error_code: int = 0
     batches: list[bytes | memoryview] = field(default_factory=list)
     acquired: list[Acquired] = field(default_factory=list)
-    last_batch: int = -1
-    """Base offset of the last batch."""
+    last_batch: Envelope | None = None
     size: int = 0
     """The bytes that count toward the request's limit."""
 
+    def overlaps(self, header: Envelope) -> bool:
+        """Return whether a batch has replaced the last one since that was read. A response cannot have both."""
+        last = self.last_batch
+        return last is not None and header != last and header.base_offset <= last.last_offset
+
     def add(self, header: Envelope, batch: bytes | memoryview, acquired: Acquired) -> None:
         """Add records of a batch that may already be included."""
-        if header.base_offset > self.last_batch:
+        if header != self.last_batch:
             self.batches.append(batch)
-            self.last_batch = header.base_offset
+            self.last_batch = header
             self.size += len(batch)
         self.acquired.append(acquired)
 
@@ -345,7 +349,8 @@ class ServedMember:
             room, is_copy = max_size - taken.size, header.count > 1 and self._is_copy(key, header)
             if is_copy and len(batch) + BATCH_BYTES * header.count > room:
                 read_to = _last_fitting(batch, first, read_to, room)
-            if offset > run.first and (read_to < first or (len(batch) > room and not is_copy)):
+            fits = read_to >= first if is_copy else len(batch) <= room
+            if taken.overlaps(header) or (offset > run.first and not fits):
                 read_to = first - 1
                 break
             if first > offset:

@@ -118,6 +118,7 @@ class RepairReport:
             lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
         if not self.is_exact:
             lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")
+            lines.append("if delete_key was used, deleted keys may be back")
         return lines
 
     def __str__(self) -> str:
@@ -311,6 +312,8 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
     if salvage.superblock is not None:
         report.problems = list(dict.fromkeys([*report.problems, *slot_problems(salvage.place)]))
     report.recovered, report.is_exact = salvage.recovered, not salvage.has_unknown_losses
+    if salvage.has_lost_deletions:
+        report.problems.append("a batch from which records were deleted is damaged: deleted keys may be back")
 
 
 def sibling_place(place: Place, suffix: str) -> Place:

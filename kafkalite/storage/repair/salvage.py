@@ -220,6 +220,8 @@ class Salvage:
         self._claimed: dict[int, int] = {}
         self._epochs = self._firsts_of_eras()
         self._limit = self._known_durable_end(sealed_at)
+        self.has_lost_deletions = False
+        """Whether a damaged copy lacked records, which the batches that it replaced may still have."""
         self.has_transactions = False
         """Whether there are transactions of Kafka clients."""
         self.outcomes: Outcomes = {}
@@ -483,6 +485,7 @@ class Salvage:
             if not _is_plausible(envelope, length, is_copy):
                 break
             claims.append((log_id, envelope, is_copy))
+            self.has_lost_deletions |= is_copy and envelope.count <= envelope.last_offset_delta
             commits.append(bool(flags & frame.COMMIT))
             at += frame.padded_size(length)
         is_explained = at in (end, end - frame.HEADER_SIZE)  # the segment's END may be in it

@@ -14,7 +14,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT
 from tests.default.storage.kit import batch
 from tests.kit.imitation import imitation
-from tests.system.faults.world import TOPIC, World
+from tests.system.faults.world import EVENTS, TOPIC, World
 
 FILLING = 48 * 1024
 ROOM = 64 * 1024
@@ -140,6 +140,29 @@ def reuse(world: World) -> None:
     roll(world)
 
 
+def small_batches(world: World) -> None:
+    """A new key in both partitions, between records of another key. Some batches are merged already."""
+    world.ensure_open()
+    topic, notes = world.store.topic(EVENTS, partitions=2, key_index=True), world.notes
+    notes.doomed = []
+    for number, partition in enumerate((0, 0, 0, 0, 0, 1, 1)):
+        (value,) = notes.values(1)
+        notes.doomed += [value] if number % 2 else []
+        done = topic.append(value, key=notes.doomed[0] if number % 2 else b"kept", partition=partition)
+        notes.acknowledge(partition, done.offset, value, EVENTS)
+        if number == 2:
+            world.store.compact()
+
+
+def merge(world: World) -> None:
+    world.store.compact()
+
+
+def delete_key(world: World) -> None:
+    with world.notes.deletion(world.notes.doomed):
+        world.store.topic(EVENTS).delete_key(world.notes.doomed[0])
+
+
 def flush(world: World) -> None:
     append(world)
     world.store.flush()
@@ -234,6 +257,8 @@ WORKS = (
     Work("roll unprepared", roll, lambda world: fill(world, prepared=False)),
     Work("prepare", prepare_spare, lambda world: fill(world, prepared=False)),
     Work("reuse", reuse, fill_scratch, levels=("commit", "none")),
+    Work("merge", merge, small_batches, levels=("commit", "none")),
+    Work("delete key", delete_key, small_batches, levels=("commit", "none")),
     Work("flush", flush),
     Work("flush later", flush_later, levels=("interval",)),
     Work("change durability", change_durability),

@@ -42,6 +42,7 @@ from tests.kit.power import (
     mixed,
     torn,
 )
+from tests.system.faults.world import EVENTS, assert_readers_agree
 
 Rows = tuple[tuple[bytes | None, bytes | None], ...]
 Topics = dict[str, tuple[int, tuple[Rows, ...]]]
@@ -161,7 +162,13 @@ class ScenarioWriter:
 
     def create_topic(self, name: str, partitions: int) -> None:
         made = {name: (-1, ((),) * partitions)}
-        settings = {"cleanup_policy": "compact"} if name.startswith(COMPACTED) else {}
+        settings = (
+            {"cleanup_policy": "compact"}
+            if name.startswith(COMPACTED)
+            else {"key_index": True}
+            if name == EVENTS
+            else {}
+        )
         self._commit(lambda: self.store.topic(name, partitions=partitions, **settings), made)
 
     def alter_topic(self, name: str, retention_ms: int) -> None:
@@ -170,6 +177,11 @@ class ScenarioWriter:
 
     def delete_topic(self, name: str) -> None:
         self._commit(lambda: self.store.delete_topic(name), {name: None})
+
+    def delete_key(self, name: str, key: bytes) -> None:
+        topic, (retention_ms, partitions) = self.store.topic(name, create=False), self.topics[name]
+        left = tuple(tuple(row for row in rows if row[0] != key) for rows in partitions)
+        self._commit(lambda: topic.delete_key(key), {name: (retention_ms, left)})
 
     def append(self, name: str, partition: int, value: bytes | None, key: bytes | None = None) -> None:
         topic = self.store.topic(name, create=False)
@@ -208,14 +220,14 @@ def shown(name: str, rows: Rows) -> Rows:
 
 
 def read(store: kafkalite.Store) -> Topics:
-    """All that a store holds; offsets must be dense from 0."""
+    """All that a store holds; offsets must be dense from 0, unless records are removed."""
     found: Topics = {}
     for name in store.topics():
         topic = store.topic(name, create=False)
         partitions = []
         for number in range(topic.partition_count):
             records = list(topic.read(number))
-            if not name.startswith(COMPACTED):
+            if not name.startswith(COMPACTED) and name != EVENTS:
                 assert [record.offset for record in records] == list(range(len(records))), f"gaps in {name}-{number}"
             partitions.append(shown(name, tuple((record.key, record.value) for record in records)))
         found[name] = (topic.settings["retention_ms"], tuple(partitions))
@@ -417,6 +429,9 @@ def continue_using(scribe: ScenarioWriter, *, opens_again: bool) -> None:
         assert scribe.open() == expected
     report = scribe.store.check()
     assert report.ok, str(report)
+    if EVENTS in expected:
+        scribe.flush()
+        assert_readers_agree(scribe.store, EVENTS)
     scribe.close()
 
 

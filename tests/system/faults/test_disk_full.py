@@ -1,7 +1,8 @@
 """A full disk under the index and the journal, at many fill levels; a file truncated before it is read.
 
 A small tmpfs is mounted in a child process, in mounts of its own. For each number of bytes that are left free, a store
-that is open appends until it is refused, and a store that is closed is opened: an error that says so, or an answer;
+that is open appends until it is refused, and a store that is closed is opened;
+batches are merged, and a key is deleted: an error that says so, or an answer;
 what was acknowledged is there, and once there is space the store goes on. No level may end the process.
 """
 
@@ -28,6 +29,7 @@ import os, subprocess, sys
 from pathlib import Path
 import kafkalite
 from kafkalite.system import disk
+from tests.kit import independent_reader
 from tests.kit.apart import forked
 
 where, name, durability = sys.argv[1:4]
@@ -90,6 +92,32 @@ def open_when_full(left, rebuild):
             return "wrong: once there was space"
     return f"right {refused} {len(expected)}"
 
+def rewrite_when_full(left, what):
+    with kafkalite.connect(path, durability=durability) as store:
+        topic = store.topic("t", key_index=True)
+        for number in range(300):
+            topic.append(os.urandom(1500), key=b"%d" % (number % 3))
+            if number == 150:
+                store.compact()
+        before = values(store)
+        after = before if what == "merge" else [value for number, value in enumerate(before) if number % 3]
+        act = store.compact if what == "merge" else lambda: topic.delete_key(b"0")
+        fill(left)
+        refused = ""
+        try:
+            act()
+        except kafkalite.KafkaliteError as error:
+            refused = type(error).__name__
+        if values(store) != (before if refused else after):
+            return "wrong: while full"
+        os.unlink(ballast)
+        act()
+    with kafkalite.connect(path) as store:
+        independent = [record[3] for record in independent_reader.read(Path(path))["t", 0]]
+        if not values(store) == independent == after or not store.check().ok:
+            return "wrong: once there was space"
+    return f"right {refused} {len(after)}"
+
 def clear():
     for entry in os.listdir(f"{where}/disk"):
         subprocess.run(["rm", "-r", f"{where}/disk/{entry}"], check=True)
@@ -101,6 +129,10 @@ for size in (10, 3000, 60_000):
 for left in range(0, 200_000, 8192):
     for rebuild in (False, True):
         print("open", rebuild, left, forked(lambda: open_when_full(left, rebuild)), flush=True)
+        clear()
+for left in (0, 40_960, 300_000, 600_000, 1_200_000):
+    for what in ("merge", "delete_key"):
+        print("rewrite", what, left, forked(lambda: rewrite_when_full(left, what)), flush=True)
         clear()
 """
 
@@ -129,7 +161,7 @@ def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) 
     Of level `commit` too: what was appended needs no more space to be published.
     """
     said = run_at_every_level(tmp_path, name, durability)
-    assert len(said) == 3 * 8 + 2 * 25
+    assert len(said) == 3 * 8 + 2 * 25 + 2 * 5
     bad = []
     for line in said:
         what, how, left, result = line.split(" ", 3)

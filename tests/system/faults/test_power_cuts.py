@@ -179,10 +179,24 @@ def compaction(scribe: ScenarioWriter) -> None:
         scribe.clean()
 
 
+def erasure(scribe: ScenarioWriter) -> None:
+    """Keys are deleted from small and merged batches of two partitions, before and after a checkpoint."""
+    scribe.create_topic(outage.EVENTS, 2)
+    for life in range(2):
+        for number in range(8):
+            scribe.append(outage.EVENTS, number // 5, b"%d.%d " % (life, number) * 200, key=b"%d" % (number % 3))
+            if number == 3:
+                assert scribe.store.compact().merged
+        if life:
+            scribe.take_checkpoint()
+        scribe.delete_key(outage.EVENTS, b"%d" % life)
+        assert scribe.store.compact().merged
+
+
 STORIES: dict[str, Callable[[ScenarioWriter], None]] = {
     "append": appends, "commit": commits, "roll": rolls, "topics": topics, "close and open": sessions,
     "durability": settings, "cleaning": cleaning, "checkpoints": checkpoints, "compaction": compaction,
-    "reuse": reuse,
+    "reuse": reuse, "erasure": erasure,
 }  # fmt: skip
 
 

@@ -8,7 +8,7 @@ result in the ledger:
     lost     an acknowledged record is not at its offset
     torn     a part of a commit is there
     wrong    a value that nobody gave, one that is there twice, a gap in offsets, a setting other than the
-             acknowledged one, a check that complains
+             acknowledged one, a deleted record that is back, a check that complains
 """
 
 import contextlib
@@ -26,6 +26,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage.journal.segment import NUMBER_SHIFT
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon, abandon_at
+from tests.kit import independent_reader
 from tests.kit.ledger import LEDGER
 
 PARTITIONS = 3
@@ -34,6 +35,8 @@ MOST_SEGMENTS = 3
 MOST_COMMITS = 60
 """A world that is larger is left for a new one: each fault is followed by a reading of all of it."""
 TOPIC = "t"
+EVENTS = "events"
+"""A topic with a key index, from which keys are deleted."""
 ABSENT = "absent"
 """What stands in the notes for a topic that was deleted, or not created yet."""
 
@@ -71,6 +74,9 @@ class WriteHistory:
         self.commits: list[list[bytes]] = []
         self.topics: dict[str, set[Any]] = {}
         """What the last acknowledged and all later, unanswered changes would make of a topic: retention, partitions."""
+        self.deleted: set[bytes] = set()
+        self.doomed: list[bytes] = []
+        """The values of the key to delete next. The first one is also the key."""
         self._numbers = itertools.count()
         self._looked_for = 0
 
@@ -93,6 +99,16 @@ class WriteHistory:
         yield
         self.topics[topic] = {settings}
 
+    @contextlib.contextmanager
+    def deletion(self, values: list[bytes]) -> Iterator[None]:
+        """A deletion of records: acknowledged when the block ends, and all or nothing when an error leaves it."""
+        count = len(self.acknowledged)
+        self.acknowledged = {place: value for place, value in self.acknowledged.items() if value not in values}
+        self._looked_for -= count - len(self.acknowledged)
+        self.commits.append(values)
+        yield
+        self.deleted.update(values)
+
     def complaints(self, store: Store, *, check: bool = True) -> list[str]:
         """What is wrong with a store, beside what the notes say; counted in the ledger."""
         found = {topic: dict(read_all(store, topic)) for topic in store.topics()}
@@ -113,10 +129,11 @@ class WriteHistory:
         given = set(itertools.chain.from_iterable(self.commits))
         values = list(places.values())
         yield from (f"nobody gave {value[:12]!r}" for value in values if value not in given)
+        yield from (f"{value[:12]!r} was deleted, and is back" for value in self.deleted.intersection(values))
         if len(set(values)) < len(values):
             yield "a value is there twice"
         for (topic, partition), offsets in by_partition(places).items():
-            if offsets != list(range(len(offsets))):
+            if offsets != (sorted(offsets) if topic == EVENTS else list(range(len(offsets)))):
                 yield f"offsets of {topic}, partition {partition}: {offsets}"
 
     def _wrong_topics(self, store: Store) -> Iterator[str]:
@@ -147,6 +164,16 @@ def read_all(store: Store, name: str) -> Iterator[tuple[tuple[int, int], bytes]]
     for partition in range(topic.partition_count):
         for record in topic.read(partition):
             yield (partition, record.offset), record.value
+
+
+def assert_readers_agree(store: Store, name: str) -> None:
+    """The key index and the independent reader have the records that a scan finds."""
+    topic, independent = store.topic(name, create=False), independent_reader.read(Path(store.location))
+    for partition in range(topic.partition_count):
+        records = list(topic.read(partition))
+        assert [one[:4] for one in independent[name, partition]] == [one[2:6] for one in records]
+        for key in {one.key for one in records}:
+            assert list(topic.read(partition, key=key)) == [one for one in records if one.key == key]
 
 
 class World:
@@ -215,6 +242,9 @@ class World:
         self.ensure_open()
         complaints = self.notes.complaints(self.store, check=check)
         assert complaints == []
+        if check and EVENTS in self.store.topics():
+            self.store.flush()
+            assert_readers_agree(self.store, EVENTS)
 
     def renew(self) -> None:
         """Begin another store where this one has become large."""

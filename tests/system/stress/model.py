@@ -3,7 +3,8 @@
 Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
 repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
 from its position: it must see each committed record once and in the order of its key, or get a justified error.
-Transactions that read and update counters stay open across compactions.
+Transactions that read and update counters stay open across compactions. An event store has its batches merged and
+its keys deleted, while they are read by key.
 """
 
 import copy
@@ -37,6 +38,7 @@ STEPS: Final = 220
 TOPICS: Final = ("log", "table")
 TRANSACTIONAL: Final = ("v1", "v2", "other")
 IDEMPOTENT: Final = (7, 0)
+EVENT_KEYS: Final = (b"a", b"b", b"c", b"d" * 300)
 STATEMENTS: Final = {
     "routed": "INSERT INTO routed SELECT * FROM log EMIT CHANGES",
     "totals": "INSERT INTO totals SELECT _key, count(*) AS size, sum(n) AS total FROM log GROUP BY _key EMIT CHANGES",
@@ -66,6 +68,11 @@ class State:
     consumed: Counter[Pair] = field(default_factory=Counter)
     """What the consumer group has got."""
     counters: dict[str, int] = field(default_factory=dict)
+    events: list[Pair] = field(default_factory=list)
+    projected: int = 0
+    """The events that were not deleted, and how many of them their consumer group has read."""
+    mirrored: list[Pair] = field(default_factory=list)
+    """What the mirror has copied of them. It keeps deleted keys."""
 
 
 def by_key(pairs: Iterable[Pair]) -> dict[bytes | None, list[bytes | None]]:
@@ -88,6 +95,8 @@ class Round:
         """The readers' choices, whose number depends on how records are batched."""
         self.updates = random.Random(seed)
         """The choices of the transactions that update counters."""
+        self.erasures = random.Random(seed)
+        """The choices of the event store."""
         self.has_share_group = seed % 3 == 0
         """The share group reads only partition 0, so such a round has no repartitions."""
         self.state, self.serial = State(), 0
@@ -139,6 +148,7 @@ class Round:
             )
             getattr(self, kind)()
             self.update_counters()
+            self.update_events()
             # A restored store is mostly written past the mirror's position first. But a mirror notices reopened
             # transactions only while they are open.
             if kind != "restore" or self.random.random() < 0.3 or self.state.pending:
@@ -216,6 +226,41 @@ class Round:
                 self.counts["updates of counters"] += 1
         assert {record.key: record.value for record in topic.items()} == counters
 
+    def update_events(self) -> None:
+        """Append, merge and delete events, and compare every way to read them with the model."""
+        chance, state, topic = self.erasures, self.state, self.store.topic("events", key_index=True)
+        for _ in range(12):
+            draw, key = chance.random(), chance.choice(EVENT_KEYS)
+            values = by_key(state.events).get(key, [])
+            assert [record.value for record in topic.read(key=key)] == values
+            assert [record.value for record in topic.tail(2, key=key)] == values[-2:]
+            if draw < 0.7:
+                new = [
+                    (chance.choice(EVENT_KEYS), b'{"n":%d}' % chance.getrandbits(60))
+                    for _ in range(chance.choice([1, 1, 3]))
+                ]
+                topic.append_many([value for _, value in new], keys=[key for key, _ in new])
+                state.events += new
+            elif draw < 0.8:
+                assert topic.delete_key(key) == len(values)
+                state.projected -= sum(one == key for one, _ in state.events[: state.projected])
+                state.events = [pair for pair in state.events if pair[0] != key]
+                self.counts["deleted keys"] += 1
+            elif draw < 0.9:
+                self.counts["merged batches"] += self.store.compact().merged
+            else:
+                with self.store.consumer_group("projection", topic) as group:
+                    found = [(record.key, record.value) for record in group.records(max_records=5)]
+                assert found == state.events[state.projected :][:5]
+                state.projected += len(found)
+        assert pairs_of(self.store, "events") == self.fetch("events", 0, {0: 0}) == state.events
+        rows = self.store.sql("SELECT _value_bytes FROM events WHERE _key = ? ORDER BY _offset", [key.decode()])
+        assert [value for (value,) in rows] == by_key(state.events).get(key, [])
+        assert Mirror(self.path, self.folder / "copy.klite", ["events"]).run(until="end").lag == 0
+        state.mirrored += [pair for pair in state.events if pair not in state.mirrored]
+        with kafkalite.connect(self.folder / "copy.klite") as mirrored:
+            assert pairs_of(mirrored, "events") == state.mirrored
+
     # Maintenance
 
     def compact(self) -> None:
@@ -262,6 +307,8 @@ class Round:
         self.open()
         self.may_conflict.add("log")
         self.delete_copy("table")  # compaction can remove the record by which a mirror would notice the restore
+        self.delete_copy("events")  # and so can `delete_key`
+        self.state.mirrored = []
         self.counts["restores"] += 1
         return None
 

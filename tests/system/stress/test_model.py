@@ -21,6 +21,8 @@ def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> Non
     counts = Counter[str]()
     Round(number, tmp_path, counts).run()
     assert counts["restores"]
+    assert counts["deleted keys"]
+    assert counts["merged batches"]
     assert counts["repartitions"] or not number
 
 

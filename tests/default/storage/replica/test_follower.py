@@ -386,6 +386,7 @@ def test_the_next_leader_decides_an_unconfirmed_deletion(copies: list[Store], is
         first.topic("keyed").delete_key(b"a")
     engine_of(first).follow()
     Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))
+    second.topic("t").append(b"after")
     for store in copies:
         assert [one.offset for one in store.topic("keyed").read(key=b"a")] == ([] if is_shipped else [0, 2])
     assert contents(first) == contents(second)
