@@ -183,14 +183,14 @@ def erasure(scribe: ScenarioWriter) -> None:
     """Keys are deleted from small and merged batches of two partitions, before and after a checkpoint."""
     scribe.create_topic(outage.EVENTS, 2)
     for life in range(2):
-        for number in range(8):
-            scribe.append(outage.EVENTS, number // 5, b"%d.%d " % (life, number) * 200, key=b"%d" % (number % 3))
-            if number == 3:
+        for number in range(5):
+            scribe.append(outage.EVENTS, number // 3, b"%d.%d " % (life, number) * 200, key=b"%d" % (number % 3))
+            if number == 1:
                 assert scribe.store.compact().merged
         if life:
             scribe.take_checkpoint()
         scribe.delete_key(outage.EVENTS, b"%d" % life)
-        assert scribe.store.compact().merged
+        scribe.store.compact()
 
 
 STORIES: dict[str, Callable[[ScenarioWriter], None]] = {

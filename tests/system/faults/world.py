@@ -242,9 +242,6 @@ class World:
         self.ensure_open()
         complaints = self.notes.complaints(self.store, check=check)
         assert complaints == []
-        if check and EVENTS in self.store.topics():
-            self.store.flush()
-            assert_readers_agree(self.store, EVENTS)
 
     def renew(self) -> None:
         """Begin another store where this one has become large."""
@@ -258,6 +255,8 @@ class World:
         self.ensure_open()
         self.close()
         self.verify_store()
+        if EVENTS in self.store.topics():  # only now: a crash may have left an unfinished commit after the tail
+            assert_readers_agree(self.store, EVENTS)
         self.close()
 
 
