@@ -154,7 +154,7 @@ class Condition:
     def key(self, layout: Layout) -> bytes | None:
         """Return the key that all records that satisfy the condition have, if it is certain."""
         equal: dict[str, Any] = ds.get_partition_keys(self._expression)
-        return equal.get("_key_bytes", layout.key_bytes(equal.get("_key")))  # type: ignore[no-any-return]
+        return equal.get("_key_bytes", layout.key_bytes(equal.get("_key")))
 
     def may_hold(self, partition: int | None, start: int, end: int, first_ms: int, last_ms: int) -> bool:
         """Return whether a record in these ranges can satisfy the condition. `partition=None` means any."""

@@ -67,7 +67,7 @@ def same_rows(store: Store, condition: str, **types: Any) -> list[Any]:
     return found[0]
 
 
-@pytest.mark.parametrize("policy", ["delete", "compact"])
+@pytest.mark.parametrize("policy", ["delete", pytest.param("compact", marks=pytest.mark.slow)])
 def test_sql_finds_what_a_scan_finds(store: Store, local: Store, policy: str) -> None:
     twins(local, KEYS[:-1] if policy == "compact" else KEYS, cleanup_policy=policy)
     for condition in (
@@ -97,6 +97,7 @@ def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
             local.delete_topic(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "count"), [("delete", 3), ("compact", 1)])
 def test_sql_costs_what_the_key_has(local: Store, policy: str, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """DuckDB's threads are not traced, so a scan's lines count only at times. This also counts its records."""
@@ -159,6 +160,7 @@ def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: 
         assert (found, len(found)) == (searched(local, "scanned", Selection(start, key=key)), count)
 
 
+@pytest.mark.slow
 def test_consume_and_the_console_cost_what_the_key_has(local: Store) -> None:
     names = [crowded(local, size) for size in SIZES]
     for options in ((), ("-o", "-2"), ("-o", "+1"), ("-o", "-2", "-p", "0")):

@@ -113,6 +113,7 @@ def test_a_running_mirror_passes_gaps_and_merges(store: Store, open_store: OpenS
         assert list(add(store, 2).tail(2)) == list(islice(arrived, 2))
 
 
+@pytest.mark.slow
 def test_persistent_queries_pass_gaps(store: Store) -> None:
     topic = add(store, 5)
     store.sql("CREATE STREAM routed AS SELECT n FROM t")
@@ -316,6 +317,7 @@ def test_repartition_moves_what_is_left(store: Store, open_store: OpenStore, pat
     assert histories(open_store(path)) == expected
 
 
+@pytest.mark.slow
 def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> None:
     """Each of the topic's frames is damaged in turn. Whatever is missing afterward is reported as lost.
 
