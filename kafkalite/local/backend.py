@@ -35,7 +35,7 @@ from kafkalite.local.cleaning import start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
-from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of
@@ -225,7 +225,7 @@ class LocalTopics:
         return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
-        return self._engine.read(delayed.page, delayed.queue_of(self.current(topic)), after)
+        return delayed.page(self._engine, delayed.queue_of(self.current(topic)), after)
 
     def scheduled_count(self, topic: TopicState) -> int:
         return delayed.count(self._engine, topic)
@@ -250,6 +250,9 @@ class LocalAdmin:
 
     def flush(self, timeout: float | None) -> None:
         self._engine.flush(timeout)
+
+    def compact(self, purge: bool) -> CompactReport:
+        return cleaner_of(self._engine).compact(purge)
 
     def stats(self) -> "Stats":
         from kafkalite.storage.stats import collect_stats

@@ -417,15 +417,16 @@ class Engine:
     def _finish_prepare(self) -> None:
         self._prepare_is_due = False
 
-    def checkpoint_later(self) -> None:
-        """Have a checkpoint taken in the background, if one is due."""
+    def checkpoint_later(self, *, renews: bool = False) -> None:
+        """Have a checkpoint taken in the background, if one is due; if it `renews`, also if there is an old one."""
         self.committer.wants_checkpoint = False
-        background.after(0, self._task(Engine._check_checkpoint))
+        background.after(0, self._task(partial(Engine._check_checkpoint, renews=renews)))
 
-    def _check_checkpoint(self) -> None:
+    def _check_checkpoint(self, *, renews: bool = False) -> None:
         with contextlib.suppress(KafkaliteError, OSError):
             is_wanted = self.settings()["durability"] != "none" and is_free_within(self._taking_checkpoint, 0)
-            if is_wanted and checkpoint.is_due(self.index, self.current_location()):
+            place = self.current_location()
+            if is_wanted and ((renews and place.checkpoint.exists()) or checkpoint.is_due(self.index, place)):
                 self._checkpoints.after(0, self._task(Engine._take_checkpoint))
 
     def _take_checkpoint(self) -> None:
@@ -555,6 +556,17 @@ class Engine:
             size = self.prepare_segment(number, least, least, priority)
         write.holding(deadline.timeout(), self.announce_spare, number, size)
         self.hooks.on_new_segment()
+
+    def prepare_smallest(self) -> None:
+        """Replace the prepared segment by one of the minimum size, for a roll that no lack of room has caused."""
+
+        def replace() -> None:
+            number, write = segment.number_of(self.positions().tail) + 1, self.locks.write
+            if write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, 0):
+                size = self.prepare_segment(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING)
+                write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, size)
+
+        self.locks.spare.holding(DEFAULT_TIMEOUT, replace)
 
     def prepare_segment(self, number: int, least: int, most: int, priority: Priority) -> int:
         """Under SPARE: prepare a segment, as large as there is room for; return its size. Raises `StoreFullError`."""

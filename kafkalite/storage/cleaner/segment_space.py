@@ -26,7 +26,7 @@ import contextlib
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, islice, pairwise, takewhile
+from itertools import accumulate, islice, pairwise, starmap, takewhile
 from typing import Final, NamedTuple
 
 import lmdb
@@ -40,7 +40,7 @@ from kafkalite.storage.cleaner import changed_logs, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.frame import padded_size
@@ -72,6 +72,10 @@ class SegmentUsage(NamedTuple):
     """Live bytes of users' batches, frames included, by segment; segments without any are left out."""
     internal: Mapping[int, Collection[int]]
     """For each internal log, the segments with batches of it, among those that are not in `live`."""
+
+    def dead(self) -> set[int]:
+        """Return the segments without a live batch."""
+        return self.sizes.keys() - self.live.keys() - set[int]().union(*self.internal.values())
 
 
 class FreedSpace(NamedTuple):
@@ -142,7 +146,7 @@ def squeeze_segments(engine: Engine) -> FreedSpace:
             break
     for log_id in range(CATALOG_LOG + 1, FIRST_USER_LOG) if not engine.is_following else ():
         if (totals := _totals(engine, log_id)).size > segment.FIRST_SIZE:
-            most = sum(_record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
+            most = sum(record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
             with contextlib.suppress(StoreFullError, CorruptRecordError):
                 while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
                     freed += free_segments(engine, is_short=True).freed
@@ -158,7 +162,7 @@ def _end_segment(engine: Engine) -> None:
     is_movable = live < min(now.segment_size // 2, _room_to_copy(engine))
     is_spent = segment.byte_of(now.tail) > now.segment_size // 2 or now.segment_size > 2 * engine.space.segment_limit()
     if is_movable and is_spent and not engine.is_following:
-        engine.commit(Rewrite(_Chunk(CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
+        engine.commit(Rewrite(_Chunk(engine.journal, CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
 
 
 def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
@@ -174,21 +178,22 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     with engine.reading, engine.snapshot() as transaction:
         if not is_short and index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
             return FreedSpace()
-    usage, is_complete = _usage(engine, end), True
+    usage, is_complete = usage_before(engine, end), True
     if not engine.is_following:
         ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
         moving = worth_moving(usage.sizes, usage.live, ratio, engine.space.segment_limit() if is_short else None)
         if moving:
-            is_complete = _relocate(engine, {number: usage.live[number] for number in moving})
-            usage = _usage(engine, end)
+            is_complete = relocate(engine, {number: usage.live[number] for number in moving})
+            usage = usage_before(engine, end)
         states = {log_id: _state_size(engine, log_id) for log_id in usage.internal}
         rewritten = worth_rewriting(usage, states)
         for log_id in rewritten:
-            is_complete &= _rewrite(engine, log_id, states[log_id])
+            with contextlib.suppress(CorruptRecordError):  # a scheduled record stays where a repair may find it
+                is_complete &= rewrite(engine, log_id, states[log_id])
         if moving or rewritten:
             changed_logs.update(engine)
-            usage = _usage(engine, end)
-    dead = usage.sizes.keys() - usage.live.keys() - set[int]().union(*usage.internal.values())
+            usage = usage_before(engine, end)
+    dead = usage.dead()
     retained, space = set[int](), FreedSpace()
     if dead:
         sizes = {number: usage.sizes[number] for number in dead}
@@ -214,7 +219,7 @@ def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
     return b"%d %d %d" % (end, index.log_end(transaction, CATALOG_LOG)[0], engine.is_following)
 
 
-def _usage(engine: Engine, end: int) -> SegmentUsage:
+def usage_before(engine: Engine, end: int) -> SegmentUsage:
     """Return the usage of the segments before `end`, by the batches that the ledger has counted."""
     sizes = {
         index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0]
@@ -251,7 +256,7 @@ def _room_to_copy(engine: Engine) -> int:
     return room - segment.FIRST_SIZE
 
 
-def _relocate(engine: Engine, live: Mapping[int, int]) -> bool:
+def relocate(engine: Engine, live: Mapping[int, int]) -> bool:
     """Move batches out of segments, given with their live bytes; return False if there is no room for all of them."""
     numbers = sorted(live, key=live.__getitem__)
     count = bisect_right([*accumulate(live[number] for number in numbers)], _room_to_copy(engine))
@@ -306,9 +311,9 @@ def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
         return ledger.totals(transaction, log_id)
 
 
-def _record_sizes(engine: Engine, log_id: int) -> list[int]:
+def record_sizes(engine: Engine, log_id: int) -> list[int]:
     rows = (row for table in _state_tables(log_id) for row in published.table(engine, table))
-    return [len(key) + len(value) + RECORD_OVERHEAD for key, value in rows]
+    return [secondary.state_size(key, value) + RECORD_OVERHEAD for key, value in rows]
 
 
 def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
@@ -327,8 +332,11 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
     )
 
     def current(snapshot: Snapshot, keys: Sequence[bytes]) -> list[tuple[bytes, bytes | None]]:
-        stored = ((key, index.get(snapshot.lmdb_transaction, key)) for key in keys)
-        return [(key[2:], value) for key, value in stored if value is not None and value == records[key]]
+        transaction = snapshot.lmdb_transaction
+        stored = (
+            (key, row) for key in keys if (row := records[key]) is not None and row == index.get(transaction, key)
+        )
+        return list(internal_logs.records_of(transaction, engine.journal, stored))
 
     def decide(keys: Sequence[bytes], snapshot: Snapshot) -> list[Append]:
         found = current(snapshot, keys)
@@ -348,14 +356,14 @@ def _state_size(engine: Engine, log_id: int) -> int:
     known = _totals(engine, log_id)
     if known.end < known.state[1]:
         return known.state[0]
-    sizes = _record_sizes(engine, log_id)
+    sizes = record_sizes(engine, log_id)
     if len(sizes) > SMALL_STATE_ROWS:
         save = partial(ledger.set_totals, log_id=log_id, state=(sum(sizes), known.end + len(sizes) // 8))
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
     return sum(sizes)
 
 
-def _rewrite(engine: Engine, log_id: int, size: int) -> bool:
+def rewrite(engine: Engine, log_id: int, size: int) -> bool:
     """Rewrite an internal log whose state has `size` bytes; return False if there is no room for that.
 
     A rewrite that stops early frees nothing, and large records may fill only half of each segment.
@@ -377,7 +385,7 @@ def _append_state(engine: Engine, log_id: int) -> None:
     for table in _state_tables(log_id):
         next_key = b""
         while True:
-            chunk = _Chunk(log_id, table, next_key)
+            chunk = _Chunk(engine.journal, log_id, table, next_key)
             engine.commit(Rewrite(chunk.decide), waits=False)
             start = chunk.end if start is None else start
             if chunk.last is None:
@@ -390,7 +398,8 @@ def _append_state(engine: Engine, log_id: int) -> None:
 class _Chunk:
     """Some rows of a table, as records of their internal log."""
 
-    def __init__(self, log_id: int, table: bytes, start: bytes) -> None:
+    def __init__(self, journal: Journal, log_id: int, table: bytes, start: bytes) -> None:
+        self._journal = journal
         self._log_id = log_id
         self._table = table
         self._start = start
@@ -402,13 +411,15 @@ class _Chunk:
     def decide(self, snapshot: Snapshot) -> Sequence[Append]:
         transaction = snapshot.lmdb_transaction
         self.end, self.last = index.log_end(transaction, self._log_id)[0], None
-        records, size = [], 0
+        rows, size = [], 0
         for key, value in islice(index.rows(transaction, self._table, self._start), ROWS_PER_STEP):
-            records.append(catalog.record_of(key, value) if self._log_id == CATALOG_LOG else (key[2:], value))
+            rows.append((key, value))
             self.last = key
-            size += len(key) + len(value)
+            size += secondary.state_size(key, value)
             if size >= BYTES_PER_COMMIT:
                 break
+        of_state = internal_logs.records_of(transaction, self._journal, rows)
+        records = list(starmap(catalog.record_of, rows) if self._log_id == CATALOG_LOG else of_state)
         return [Append(self._log_id, internal_logs.batch_of(records))] if records else []
 
 

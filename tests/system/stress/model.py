@@ -1,10 +1,10 @@
 """Features together, compared with a model: one round of random writes and maintenance, in one process.
 
 Writers are embedded, idempotent (with repeated batches) and transactional. Maintenance is compaction, retention,
-repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader continues
-from its position: it must see each committed record once and in the order of its key, or get a justified error.
-Transactions that read and update counters stay open across compactions. An event store has its batches merged and
-its keys deleted, while they are read by key.
+purging, repartition, backup, restore, vacuum and a rebuilt index. After each maintenance step, every kind of reader
+continues from its position: it must see each committed record once and in the order of its key, or get a justified
+error. Transactions that read and update counters stay open across compactions. An event store has its batches merged
+and its keys deleted, while they are read by key.
 """
 
 import copy
@@ -247,7 +247,9 @@ class Round:
                 state.events = [pair for pair in state.events if pair[0] != key]
                 self.counts["deleted keys"] += 1
             elif draw < 0.9:
-                self.counts["merged batches"] += self.store.compact().merged
+                report = self.store.compact(purge=(purges := chance.random() < 0.3))
+                assert report.problems == ()
+                self.counts.update({"merged batches": report.merged, "purges": purges})
             else:
                 with self.store.consumer_group("projection", topic) as group:
                     found = [(record.key, record.value) for record in group.records(max_records=5)]

@@ -23,6 +23,7 @@ def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> Non
     assert counts["restores"]
     assert counts["deleted keys"]
     assert counts["merged batches"]
+    assert counts["purges"]
     assert counts["repartitions"] or not number
 
 

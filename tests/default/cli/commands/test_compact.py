@@ -21,7 +21,7 @@ def test_compact_prints_its_report(tmp_path: Path) -> None:
         store.topic("clicks", partitions=2, retention_ms=0).append_many([b"old", b"old"], timestamps_ms=[0, 0])
     result = run(path, "--json")
     assert (result.exit_code, result.stderr) == (0, "")
-    assert json.loads(result.stdout) == {"expired": 2, "superseded": 1, "freed_bytes": 0, "problems": []}
+    assert json.loads(result.stdout) == {"expired": 2, "superseded": 1, "freed_bytes": 0, "problems": [], "merged": 0}
     assert "0 records" in run(path).stdout
     with kafkalite.connect(path) as store:
         assert [record.value for record in store.topic("users").read()] == [b"2", b"3"]
@@ -40,3 +40,12 @@ def test_a_partition_that_cannot_be_read_is_named(tmp_path: Path) -> None:
         result = run(path)
     assert result.exit_code == 1
     assert "topic 'users', partition 0 is not compacted further" in " ".join(result.output.split())
+
+
+def test_purge_erases_removed_records(tmp_path: Path) -> None:
+    path = tmp_path / "shop.klite"
+    with kafkalite.connect(path) as store:
+        store.topic("users").append(b"erase me")
+        store.delete_topic("users")
+    assert (run(path).exit_code, b"erase me" in path.read_bytes()) == (0, True)
+    assert (run(path, "--purge").exit_code, b"erase me" in path.read_bytes()) == (0, False)
