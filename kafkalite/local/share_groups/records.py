@@ -126,7 +126,7 @@ class SharePartitionReader:
                         (one + 1, other - 1) for one, other in pairwise([expected - 1, *offsets]) if other > one + 1
                     ]
                 expected = offsets[-1] + 1
-                record_bytes = header.batch_length // max(1, header.count)
+                record_bytes = max(header.batch_length // header.count, len(columns.values[0] or b""))  # if compressed
                 batches.append(AcquiredBatch(fetched, acquired.delivery_count, acquired.until_ms, record_bytes))
                 if max_bytes is not None and size >= max_bytes and expected <= last:
                     return ReadResult(batches, gaps, size, expected)
@@ -150,8 +150,8 @@ class SharePartitionReader:
             batch = self._batch_at(offset, last + 1)
             if batch is None:
                 return
-            offset = max(offset, batch.envelope.last_offset + 1)
-            if not batch.envelope.is_control:
+            first, offset = offset, max(offset, batch.envelope.last_offset + 1)
+            if not batch.envelope.is_control:  # it may have been merged with the previous one since
                 columns = log_reader.between(batch.columns, first, last + 1)
                 if columns.values:
                     yield batch.envelope, columns

@@ -179,6 +179,20 @@ def compaction(scribe: ScenarioWriter) -> None:
         scribe.clean()
 
 
+def erasure(scribe: ScenarioWriter) -> None:
+    """Keys are deleted from small and merged batches of two partitions, before and after a checkpoint."""
+    scribe.create_topic(outage.EVENTS, 2)
+    for life in range(2):
+        for number in range(5):
+            scribe.append(outage.EVENTS, number // 3, b"%d.%d " % (life, number) * 200, key=b"%d" % (number % 3))
+            if number == 1:
+                assert scribe.store.compact().merged
+        if life:
+            scribe.take_checkpoint()
+        scribe.delete_key(outage.EVENTS, b"%d" % life)
+        scribe.store.compact()
+
+
 def purging(scribe: ScenarioWriter) -> None:
     """Removed records between others, in two segments and behind a checkpoint."""
     for name in ("kept", "compacted", "t"):
@@ -196,7 +210,7 @@ def purging(scribe: ScenarioWriter) -> None:
 STORIES: dict[str, Callable[[ScenarioWriter], None]] = {
     "append": appends, "commit": commits, "roll": rolls, "topics": topics, "close and open": sessions,
     "durability": settings, "cleaning": cleaning, "checkpoints": checkpoints, "compaction": compaction,
-    "reuse": reuse, "purge": purging,
+    "reuse": reuse, "erasure": erasure, "purge": purging,
 }  # fmt: skip
 
 
