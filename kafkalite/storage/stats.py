@@ -28,7 +28,7 @@ from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, secondary
+from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.journal import frame, upload_state
 from kafkalite.storage.journal.journal import Journal
@@ -95,7 +95,7 @@ class _Counted(NamedTuple):
     """How far a log was counted."""
 
     cleaned: object = None
-    """The progress of compaction. If it changes, the log is counted again."""
+    """The progress of compaction, and how often batches were rewritten. If it changes, the log is counted again."""
     start: int = 0
     end: int = 0
     size: int = 0
@@ -190,7 +190,8 @@ def _logs_of(snapshot: Snapshot, names: Sequence[str]) -> Mapping[str, Sequence[
 
 def _current(transaction: lmdb.Transaction, journal: Journal, log_id: int, known: _Counted) -> _Counted:
     """Return `known` without what retention has removed, or else a count that restarts at the log start offset."""
-    start, cleaned = index.log_bounds(transaction, log_id)[0], index.cleaned(transaction, log_id)
+    start = index.log_bounds(transaction, log_id)[0]
+    cleaned = index.cleaned(transaction, log_id), ledger.totals(transaction, log_id).rewrites
     if (start, cleaned) == (known.start, known.cleaned):
         return known
     restarted = _Counted(

@@ -73,6 +73,8 @@ class LogTotals(NamedTuple):
     """The offset up to which small batches are merged."""
     small: int = 0
     """How many small batches were counted since the last merging."""
+    rewrites: int = 0
+    """How often batches were replaced by copies that differ from them."""
 
 
 def key_of(table: bytes, number: int) -> bytes:
@@ -190,6 +192,8 @@ def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable
             old += replaced
     delete_batches(transaction, log_id, old)
     count(transaction, log_id, sorted(new))
+    if [row.length for row in old] != [row.length for row in new]:
+        set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
     rows = [(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset), row.encode()) for row in new]
     index.put_rows(transaction, [*rows, (SETTLED, None), *mark(transaction, log_id)])
 

@@ -108,6 +108,16 @@ def test_a_copy_respects_the_size_limit_uncompressed(store: Store, key_index: bo
     assert sum(len(batch.decode(one)[1].values) for one in converted) == 100
 
 
+def test_statistics_follow_merging_and_deletion(store: Store) -> None:
+    topic = store.topic("t", key_index=True)
+    fill(topic, 50)
+    for change in (bool, store.compact, lambda: topic.delete_key(b"1")):
+        change()
+        (found,) = store.admin.partition_stats("t")
+        assert found.records == len(list(topic.read()))
+        assert found.size_bytes == sum(one.batch_length + envelope.LENGTH_FIELD_END for one in stored(store))
+
+
 def test_the_setting_turns_it_off(store: Store, manual_clock: ManualClock) -> None:
     topic = store.topic("t", merge_batches=False, key_index=True)
     fill(topic, 600)
