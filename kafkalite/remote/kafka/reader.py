@@ -245,7 +245,8 @@ class KafkaReader:
         """Return these messages without the refetched one, or None if another record now has its offset."""
         first, last = messages[0], self._last[partition_key]
         if first.offset() > last.offset():
-            is_same = self._sources[partition_key[0]].topic.is_compacted
+            topic = self._sources[partition_key[0]].topic
+            is_same = topic.is_compacted or topic.settings["key_index"]  # `delete_key` also leaves gaps
         else:
             is_same = (first.timestamp(), first.key(), first.value()) == (last.timestamp(), last.key(), last.value())
         if not is_same:

@@ -74,7 +74,7 @@ class LogTotals(NamedTuple):
     small: int = 0
     """How many small batches were counted since the last merging."""
     rewrites: int = 0
-    """How often batches were replaced by copies that differ from them."""
+    """How often batches were replaced by copies."""
 
 
 def key_of(table: bytes, number: int) -> bytes:
@@ -192,8 +192,7 @@ def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable
             old += replaced
     delete_batches(transaction, log_id, old)
     count(transaction, log_id, sorted(new))
-    if [row.length for row in old] != [row.length for row in new]:
-        set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
+    set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
     rows = [(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset), row.encode()) for row in new]
     index.put_rows(transaction, [*rows, (SETTLED, None), *mark(transaction, log_id)])
 

@@ -101,6 +101,17 @@ def test_a_reader_continues_only_in_the_same_log(served: Served, event: str) -> 
                 next(records)
 
 
+def test_a_reader_continues_after_its_last_record_was_deleted(served: Served) -> None:
+    served.store.topic("t").alter(key_index=True)
+    served.store.topic("t").append(b"30", key=b"deleted")
+    with kafkalite.connect(served.url) as remote:
+        records = remote.topic("t").read(0, until=None)
+        assert [next(records).offset for _ in range(31)] == list(range(31))
+        assert served.store.topic("t").delete_key(b"deleted") == 1
+        served.restart()
+        assert [int(next(records).value or b"") for _ in range(100)] == list(range(100, 200))
+
+
 def test_a_member_reads_a_topic_that_was_created_again_from_its_beginning(served: Served) -> None:
     with kafkalite.connect(served.url) as remote, remote.consumer_group("g", "t") as group:
         assert len(list(group.records(until=None, max_records=30))) == 30
