@@ -16,6 +16,7 @@ import kafkalite
 from kafkalite import Store, Topic, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backup import Uploader, restore
+from kafkalite.common.scheduled import Scheduled
 from kafkalite.formats.records import batch, compression
 from kafkalite.mirror import Mirror
 from kafkalite.protocol.apis.fetch import FetchPartition, FetchTopic
@@ -371,3 +372,26 @@ def test_deleting_a_key_is_atomic_among_its_appends(open_store: OpenStore, path:
         for one in writers:
             one.join()
     assert [one.offset for one in topic.read()] == sorted(acknowledged)[1 + deleted :]
+
+
+@pytest.mark.parametrize("earlier", [0, 3000])
+def test_scheduled_records_are_searched_before_appends_are_blocked(
+    store: Store, monkeypatch: pytest.MonkeyPatch, earlier: int
+) -> None:
+    topic, engine = store.topic("t", key_index=True), engine_of(store)
+    keys = [KEYS[number % 3] for number in range(earlier)]
+    topic.append_many([b"gone"] * earlier, keys=keys, delay=3600)
+    decode, commit = Mock(wraps=Scheduled.decode), engine.commit
+
+    def schedule_more(operation: Any) -> Any:
+        monkeypatch.undo()
+        topic.append_many([b"gone", b"gone"], keys=[b"gone", b"a"], delay=60)
+        store.topic("other").append(b"v", key=b"gone", delay=60)
+        monkeypatch.setattr(Scheduled, "decode", decode)
+        return commit(operation)
+
+    monkeypatch.setattr(engine, "commit", schedule_more)
+    assert topic.delete_key(b"gone") == keys.count(b"gone") + 1
+    assert decode.call_count == 2
+    assert [one.key for one in topic.scheduled()] == [b"a", *(key for key in keys if key != b"gone")]
+    assert len(list(store.topic("other").scheduled())) == 1

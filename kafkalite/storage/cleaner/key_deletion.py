@@ -3,11 +3,12 @@
 The same commit deletes the key's scheduled records, and appends a tombstone to a compacted topic. The key index follows
 the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
 
-The copies are made before WRITE is acquired. Records that the key gets meanwhile are included under WRITE. Only a
-published batch may be copied, so an unpublished one makes the commit empty, and it is tried again after a flush.
+The copies are made, and the scheduled records searched, before WRITE is acquired. Records that the key gets meanwhile
+are included under WRITE. Only a published batch may be copied, so an unpublished one makes the commit empty, and it is
+tried again after a flush.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from kafkalite.common.operation import Append
 from kafkalite.common.scheduled import Scheduled
@@ -22,6 +23,7 @@ from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -35,6 +37,7 @@ def delete_key(engine: Engine, topic: TopicState, key: bytes) -> int:
     """Delete all records of a key, in all partitions; return their number."""
     deadline, deletion = Deadline(DEFAULT_TIMEOUT), _Deletion(engine, topic, key)
     with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
+        deletion.find_scheduled()
         while True:
             found = engine.read(deletion.find)
             engine.flush()
@@ -59,6 +62,9 @@ class _Deletion:
         self._size = 0
         self._offsets: dict[int, list[int]] = {}
         """By log, the offsets of the records that the copies lack."""
+        self._scheduled: set[bytes] = set()
+        """The rows that the key's scheduled records have had in the delayed log, before the offset `_searched`."""
+        self._searched = 0
         self.committed: list[Copy] = []
         self.count: int | None = None
         """How many records the commit deletes; None if it has to be tried again."""
@@ -73,6 +79,23 @@ class _Deletion:
             if batches := snapshot.batches_at(log_id, snapshot.key_history(log_id, self._key, start, index.OFFSET_MAX)):
                 found.append((log_id, batches, index.remembered_batches(snapshot.lmdb_transaction, log_id)))
         return found
+
+    def find_scheduled(self) -> None:
+        """Search the published part of the delayed log, unless the topic has nothing in it."""
+        end = self._engine.read(Snapshot.log_end_offset, DELAYED_LOG)
+        if delayed.count(self._engine, self._topic):
+            self._search(published.forward(self._engine, DELAYED_LOG))
+        else:
+            self._searched = end
+
+    def _search(self, rows: Iterable[BatchRow]) -> None:
+        queue, key = delayed.queue_of(self._topic), self._key
+        for row in rows:
+            columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))[1]
+            for name, value in zip(columns.keys, columns.values, strict=True):
+                if name and value and key in value and name.startswith(queue) and Scheduled.decode(value).key == key:
+                    self._scheduled.add(name)
+            self._searched = row.last_offset + 1
 
     def add(self, found: Found) -> None:
         """Make the copies of published batches."""
@@ -101,11 +124,8 @@ class _Deletion:
         if not all(snapshot.is_published(batches[-1][0]) for _, batches, _ in found):
             return []
         self.add(found)
-        scheduled = [
-            (row, None)
-            for row, value in delayed.queued(snapshot, self._engine.journal, delayed.queue_of(topic))
-            if key in value and Scheduled.decode(value).key == key
-        ]
+        self._search(snapshot.batches(DELAYED_LOG, self._searched))
+        scheduled = [(name, None) for name in sorted(self._scheduled) if snapshot.state(DELAYED_LOG, name)]
         appends = delayed.appends_of(scheduled)
         if topic.is_compacted:
             attributes = LOG_APPEND_TIME if topic.settings["message_timestamp_type"] == "LogAppendTime" else 0
