@@ -245,9 +245,9 @@ def in_fork(work: Callable[[], object]) -> str:
 def test_in_a_forked_child_topics_work_and_iterators_and_deliveries_do_not(store: Store) -> None:
     topic = store.topic("t")
     topic.append_many([b"1"])
-    topic.append_many([b"2"])
-    records, batches = topic.read(until=None), topic.batches()
+    records, batches = topic.read(until=None), topic.batches(until=None)
     next(records), next(batches)
+    topic.append_many([b"2"])  # not earlier: an iterator decodes consecutive small batches at once
     producer = store.producer(linger_ms=3_600_000)
     delivery = producer.send(topic, b"the parent's")
     assert in_fork(lambda: topic.append(b"3").offset) == "2"

@@ -230,8 +230,9 @@ def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeyp
     """With equal chains in two places, a frame that lies twice is taken for two: a scan that looks on sees both."""
     pack = frame.TRAILER.pack
     monkeypatch.setattr(frame, "_pack_trailer", lambda digest, _: pack(digest, 0))
-    covered = frame._pack_covered
+    covered, parts = frame._pack_covered, frame._pack_parts
     monkeypatch.setattr(frame, "_pack_covered", lambda *fields: covered(*fields[:-1], 0))
+    monkeypatch.setattr(frame, "_pack_parts", lambda *fields: parts(*fields[:-1], 0))
     truth = small_store.make(tmp_path / "s", killed=True)
     frames = frames_of(tmp_path / "s")
     file = tmp_path / "s" / f"{2:020d}.segment"

@@ -71,7 +71,7 @@ def completed(words: str, **environment: str) -> list[str]:
 
 def test_commands_options_and_topics_complete(orders: Path) -> None:
     assert completed("kafkalite cons") == ["console", "consume"]
-    assert completed("kafkalite topic de") == ["delete", "describe"]
+    assert completed("kafkalite topic de") == ["delete", "delete-key", "describe"]
     assert "--partition" in completed("kafkalite consume --pa")
     assert completed(f"kafkalite consume -s {orders} o") == ["orders"]
     assert completed(f"kafkalite consume {orders} o") == ["orders"]
