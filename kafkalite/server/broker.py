@@ -26,6 +26,7 @@ from kafkalite.server.security.throttle import Throttle
 from kafkalite.storage import group_config
 from kafkalite.storage.changes import Changes
 from kafkalite.storage.index.index import Positions
+from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import APPENDS, READS, Threads
 from kafkalite.system.loop.waiting import LogWatcher
@@ -116,15 +117,26 @@ class Broker:
         except KafkaliteError:  # the waiting requests report it
             return None
 
-    def is_woken(self, interest: Interest, since: Positions) -> Callable[[], bool]:
-        """Return a condition for `watch` that needs no lookup: a log has changed `since`, or a wake-up has arrived."""
+    async def wait_for_change(
+        self, interest: Interest, since: Positions, has_changed: Callable[[], bool | None], deadline: Deadline
+    ) -> None:
+        """Return when one of the logs may have changed `since`, or the deadline has passed.
+
+        `has_changed` reads the index, and returns None if that is too much work for the event loop. Then, and while the
+        index is busy, the journal and the wake-ups decide. If a busy index counted as a change, the idle requests would
+        read again and keep it busy for each other.
+        """
         calls = itertools.count()
 
         def check() -> bool:
-            grown = None if next(calls) else Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
+            is_woken = next(calls) > 0
+            found = has_changed() if self.can_read() else None
+            if found is not None:
+                return found
+            grown = None if is_woken else Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
             return grown is None or any(log_id & ARMED_MASK in interest.slots for log_id in grown)
 
-        return check
+        await self.watch.until(interest, check, deadline)
 
     def can_append_now(self) -> bool:
         """Return whether the event loop may try an append itself: it needs no flush, and overtakes no other batch."""

@@ -155,10 +155,7 @@ async def _wait_for_change(broker: Broker, found: _ReadResult, deadline: Deadlin
         logs = ends if grown is None else filter(ends.__contains__, grown)
         return any(snapshot.high_watermark(log_id) != ends[log_id] for log_id in logs)
 
-    def is_different() -> bool:
-        return not broker.can_read() or broker.engine.read(has_changed)  # a thread can wait for the index
-
-    await broker.watch.until(Interest(ends), is_different, deadline)
+    await broker.wait_for_change(Interest(ends), found.positions, lambda: broker.engine.read(has_changed), deadline)
 
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:

@@ -4,7 +4,7 @@ A connection has at most one member, and closing it releases the member's record
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -200,17 +200,12 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
             interest, has_changed, seconds = nothing.interest, nothing.ready, nothing.deadline.left()
         else:
             return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
-        if len(interest.slots) > MAX_LOOP_PARTITIONS:  # let a thread check after any wake-up
-            has_changed = call.broker.is_woken(interest, since)
+        is_small = len(interest.slots) <= MAX_LOOP_PARTITIONS  # otherwise a thread checks, after any wake-up
         with call.stream.cancelable():
             limit = Deadline(min(seconds, deadline.left()))
-            await call.broker.watch.until(interest, partial(_should_check, call, has_changed), limit)
+            await call.broker.wait_for_change(interest, since, has_changed if is_small else lambda: None, limit)
         if deadline.passed():
             return ShareResponse()
-
-
-def _should_check(call: Call, has_changed: Callable[[], bool]) -> bool:
-    return not call.broker.can_read() or has_changed()  # a thread can wait for the index
 
 
 # Actions that need no membership

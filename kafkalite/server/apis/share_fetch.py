@@ -194,20 +194,12 @@ async def _wait_for_change(
     found: Acquisition, since: Positions, session: ShareSession, call: Call, deadline: Deadline
 ) -> None:
     """Return when there may be records, or the deadline has passed."""
-    member, broker = session.member, call.broker
-    is_woken = broker.is_woken(member.interest, since)
-
-    def is_different() -> bool:
-        if not broker.can_read():
-            return True  # a thread can wait for the index
-        has_work = member.has_work(found, MAX_LOOP_PARTITIONS)
-        return is_woken() if has_work is None else has_work
-
+    has_work = partial(session.member.has_work, found, MAX_LOOP_PARTITIONS)
     seconds = deadline.left()
     if found.recheck_ms is not None:
         seconds = min(seconds, max(0, found.recheck_ms - clock.boot_ms() + 1) / 1000)
     with call.stream.cancelable():
-        await broker.watch.until(member.interest, is_different, Deadline(seconds))
+        await call.broker.wait_for_change(session.member.interest, since, has_work, Deadline(seconds))
 
 
 async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:
