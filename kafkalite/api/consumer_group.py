@@ -734,6 +734,7 @@ class ConsumerGroup(Generic[K, V]):
         retries: int | None = None,
         backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
+        max_jobs: int | None = None,
         on_error: Literal["raise", "skip", "dead_letter"] | None = None,
         dead_letter: "str | Topic[Any, Any] | None" = None,
         until: Literal["end"] | None = None,
@@ -761,6 +762,8 @@ class ConsumerGroup(Generic[K, V]):
                 about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
+            max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
+                which frees memory that the handler leaks. `None` means no limit.
             on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and
                 "dead_letter" sends it to the dead letter topic in the same commit as its offset.
             dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
@@ -785,6 +788,7 @@ class ConsumerGroup(Generic[K, V]):
             retries=retries,
             backoff=backoff,
             job_timeout=job_timeout,
+            max_jobs=max_jobs,
             on_error=on_error,
             dead_letter=dead_letter,
             until=until,

@@ -345,6 +345,7 @@ class ShareGroup(Generic[K, V]):
         retries: int | None = None,
         backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
+        max_jobs: int | None = None,
         dead_letter: str | Topic[Any, Any] | None = None,
         until: Literal["end"] | None = None,
     ) -> None:
@@ -372,6 +373,8 @@ class ShareGroup(Generic[K, V]):
                 about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
+            max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
+                which frees memory that the handler leaks. `None` means no limit.
             dead_letter: The dead letter topic or its name. `None` uses the group's.
             until: With "end", return when all existing records are finished. With `None`, wait for new records.
 
@@ -393,6 +396,7 @@ class ShareGroup(Generic[K, V]):
             retries=retries,
             backoff=backoff,
             job_timeout=job_timeout,
+            max_jobs=max_jobs,
             dead_letter=dead_letter,
             until=until,
         )

@@ -27,6 +27,7 @@ class Options(TypedDict, total=False):
     lifespan: Callable[[], object] | None
     backoff: Backoff | float | None
     job_timeout: float | None
+    max_jobs: int | None
     until: Literal["end"] | None
     begin: Callable[[], object] | None
 
@@ -38,6 +39,7 @@ def checked_handling(
     lifespan: Callable[[], object] | None = None,
     backoff: Backoff | float | None = None,
     job_timeout: float | None = None,
+    max_jobs: int | None = None,
     until: Literal["end"] | None = None,
     begin: Callable[[], object] | None = None,
 ) -> Handling:
@@ -50,6 +52,8 @@ def checked_handling(
     check_count("concurrency", concurrency, MAX_CONCURRENCY)
     if job_timeout is not None and (type(job_timeout) not in (int, float) or not job_timeout > 0):
         raise ConfigError(f"job_timeout={job_timeout!r} is not valid: pass seconds, more than 0, or None for no limit")
+    if max_jobs is not None and (type(max_jobs) is not int or max_jobs < 1):
+        raise ConfigError(f"max_jobs={max_jobs!r} is not valid: pass 1 or more, or None for no limit")
     if until not in (None, "end"):
         raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to run forever")
     _check_importable("handler", handler, "a function that takes a record")
@@ -63,7 +67,7 @@ def checked_handling(
             f"concurrency={concurrency} needs an `async def` handler, and {_name(handler)!r} is not one: start more "
             "workers instead"
         )
-    return Handling(handler, is_async, concurrency, lifespan, backoff_of(backoff), job_timeout, until, begin)
+    return Handling(handler, is_async, concurrency, lifespan, backoff_of(backoff), job_timeout, max_jobs, until, begin)
 
 
 def check_count(name: str, value: object, maximum: int) -> None:

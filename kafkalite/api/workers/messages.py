@@ -47,6 +47,8 @@ class Handling(NamedTuple):
     backoff: Backoff
     timeout: float | None
     """Seconds that one call of the handler may take."""
+    max_jobs: int | None
+    """The number of calls after which a worker is replaced."""
     until: Literal["end"] | None
     begin: Callable[[], object] | None
 
@@ -131,6 +133,10 @@ class Failed(NamedTuple):
     text: str
     place: RecordPosition | None
     lines: str = ""
+
+
+class Retired(NamedTuple):
+    """The worker has reached `max_jobs` and left the group."""
 
 
 class Ended(NamedTuple):

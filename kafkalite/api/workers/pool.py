@@ -2,7 +2,8 @@
 
 Each `worker` is a spawned process, never a forked one, and a member of the group. The supervisor is not a member. It
 starts the workers, logs their messages, and stops them together. It restarts a crashed worker after 0.1 s, and doubles
-that delay with each crash, up to 10 s. A worker that ran for a long time resets the delay.
+that delay with each crash, up to 10 s. A worker that ran for a long time resets the delay. One that has reached
+`max_jobs` is replaced at once.
 
     first SIGTERM or Ctrl-C, `group.stop()`    workers finish their in-flight records and leave; `run` returns
     second SIGTERM or Ctrl-C                   workers are killed; their in-flight records are delivered again
@@ -75,6 +76,7 @@ from kafkalite.api.workers.messages import (
     Reads,
     Ready,
     RecordPosition,
+    Retired,
     Retrying,
     position_text,
     seats,
@@ -331,6 +333,7 @@ class _Slot:
         """When to start a process, by the monotonic clock."""
         self.began = 0.0
         self.is_ready = False
+        self.is_retired = False
         self.has_ended = False
         self.crashes = 0
         """Consecutive crashes."""
@@ -555,6 +558,8 @@ class _Pool:
                 _log.log(level, "worker %d: %s", slot.number, text)
             case Failed(text=text, place=place, lines=lines):
                 self._fail(text, place, lines)
+            case Retired():
+                slot.is_retired = True
             case Ended():
                 slot.has_ended = True
 
@@ -595,6 +600,10 @@ class _Pool:
         if slot.has_ended or self._is_stopping:
             slot.has_ended = True
             _log.info("worker %d %s", slot.number, what)
+            return
+        if slot.is_retired:
+            slot.is_retired, slot.crashes = False, 0
+            _log.info("worker %d has reached max_jobs=%d; replacing it", slot.number, self._job.handling.max_jobs)
             return
         slot.crashes = 1 if lived > STABLE_SECONDS or timed_out else slot.crashes + 1
         slot.restarts += 1

@@ -59,6 +59,7 @@ from kafkalite.api.workers.messages import (
     Imported,
     Job,
     Ready,
+    Retired,
     position_text,
     seats,
 )
@@ -167,6 +168,7 @@ class WorkerProcess:
         self._state: tuple[object, ...] = ()
         """The handler's arguments after the record."""
         self._free = list(seats(job.handling.concurrency))
+        self._calls = 0
         self._running: set[Attempt] = set()
         self._ended: SimpleQueue[Attempt] = SimpleQueue()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -280,7 +282,7 @@ class WorkerProcess:
     # The member's thread
 
     def _process(self, start: Callable[[Attempt], object]) -> None:
-        """Process records until the worker is stopped or reaches the end."""
+        """Process records until the worker is stopped, or reaches `max_jobs` or the end."""
         link, work = self._link, self._work
         if link.is_stopping:
             return
@@ -288,13 +290,13 @@ class WorkerProcess:
             link.group = group
             link.send(Ready())
             work.begin()
-            while not link.is_stopping and self._step(start):
+            while not link.is_stopping and self._calls != self._handling.max_jobs and self._step(start):
                 pass
             self._finish()
         if isinstance(work, ShareWork):
             work.maintain()
         if not link.is_stopping:
-            link.send(Ended())
+            link.send(Retired() if self._calls == self._handling.max_jobs else Ended())
 
     def _step(self, start: Callable[[Attempt], object]) -> bool:
         """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
@@ -315,6 +317,7 @@ class WorkerProcess:
         words[seat + HOLDS] = 1
         attempt.seat = seat
         self._running.add(attempt)
+        self._calls += 1
         start(attempt)
         self._settle_ended(0)
         return True

@@ -111,6 +111,10 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
     help="Fail an attempt that takes longer: cancel an async function, or else kill its worker. [default: no limit]",
 )  # fmt: skip
 @click.option(
+    "--max-jobs", type=click.IntRange(min=1), metavar="N",
+    help="Replace a worker with a new process after this many calls of the function. [default: no limit]",
+)  # fmt: skip
+@click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
     help="What happens to records that failed every time, killed three workers, or cannot be decoded: exit "
     "with the error (raise, the default), log and skip them, or send them to --dead-letter.",
