@@ -362,6 +362,9 @@ class Member(Protocol[P]):
     def committed(self, partition: P) -> int | None:
         """Return the group's committed offset."""
 
+    def committed_metadata(self, partition: P) -> tuple[int, str]:
+        """Return the group's committed offset, which is negative if it has none, and that offset's metadata."""
+
     def bounds(self, partition: P) -> tuple[int, int]:
         """Return the log start offset and the end offset."""
 

@@ -745,8 +745,8 @@ class ConsumerGroup(Generic[K, V]):
         in-flight records; a second signal terminates them immediately. A worker stays in the group while its handler
         runs, regardless of `max_poll_interval_ms`.
 
-        A record fails permanently if all its attempts fail, if it crashes its worker three times, or if it cannot be
-        deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
+        A record fails permanently if all its attempts fail, if it crashes its worker or the whole pool three times, or
+        if it cannot be deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
 
         Args:
             handler: A module-level function, plain or `async def`, that takes a record. Returning confirms the record.
@@ -767,8 +767,8 @@ class ConsumerGroup(Generic[K, V]):
             on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and
                 "dead_letter" sends it to the dead letter topic in the same commit as its offset.
             dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
-            until: "end" returns after the records that existed at the start. `None` keeps running, and first waits for
-                topics that do not exist yet.
+            until: "end" returns when the group, including any other members, has finished the records that existed at
+                the start. `None` keeps running, and first waits for topics that do not exist yet.
 
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
@@ -776,6 +776,7 @@ class ConsumerGroup(Generic[K, V]):
             ConfigError: An argument is invalid, the handler is not importable, or `enable_auto_commit` is false.
             ConcurrentUseError: This member is already in use.
             UnknownTopicError: The dead letter topic does not exist; or another one does not, and `until` is "end".
+            SystemExit: With until="end", SIGTERM stopped the pool before the end. Ctrl-C raises `KeyboardInterrupt`.
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 

@@ -384,6 +384,7 @@ class ShareGroup(Generic[K, V]):
             UnknownTopicError: The dead letter topic does not exist.
             WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned an awaitable.
             UnsupportedError: The store is an Apache Kafka cluster.
+            SystemExit: With until="end", SIGTERM stopped the pool before the end. Ctrl-C raises `KeyboardInterrupt`.
         """
         from kafkalite.api.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
 

@@ -108,6 +108,8 @@ class RequestStream(asyncio.BufferedProtocol):
         self._cancelable_task: asyncio.Task[object] | None = None
         self.is_ended = False
         """Whether no more requests will come. Earlier ones can still be read."""
+        self.is_worker = False
+        """Whether the peer is a worker of a kafkalite pool."""
         self._is_lost = False
         self._kept_until = 0.0
         self.on_close: Callable[[], None] | None = None

@@ -5,6 +5,7 @@ does not end a wait for a lock or a socket there, so the main thread waits at mo
 """
 
 import contextlib
+import os
 import signal
 import sys
 import threading
@@ -74,15 +75,48 @@ def blocked_in_children() -> Iterator[None]:
 
 
 def start_child(on_termination: Handler) -> None:
-    """Handle the `TERMINATION` signals. Ignore Ctrl-C, which reaches the parent too."""
+    """Handle the `TERMINATION` signals. Ignore Ctrl-C, which reaches the parent too.
+
+    The children of this process get the default handling, except that on Windows they ignore Ctrl-C too.
+    """
     if sys.platform == "win32":  # SIGINT then comes only from `terminate_main_thread`
         import ctypes  # noqa: PLC0415  (other platforms do not need it)
 
         ctypes.windll.kernel32.SetConsoleCtrlHandler(None, True)
-    signal.signal(signal.SIGINT, signal.SIG_IGN if CAN_SEND else on_termination)
+        signal.signal(signal.SIGINT, on_termination)
+    else:
+        signal.signal(signal.SIGINT, _ignore)  # SIG_IGN would survive an exec
+        signal.siginterrupt(signal.SIGINT, False)
+        _reset_after_fork(on_termination)
     for number in TERMINATION:
         signal.signal(number, on_termination)
     _unblock(STOPPING)
+
+
+def _ignore(*_: object) -> None: ...
+
+
+def _reset_after_fork(on_termination: Handler) -> None:
+    """Undo `start_child` in forked children. Their signals are blocked until then, because Python would drop them."""
+    masks = threading.local()
+    defaults = {signal.SIGTERM: (on_termination, signal.SIG_DFL), signal.SIGINT: (_ignore, signal.default_int_handler)}
+
+    def block() -> None:
+        masks.before = signal.pthread_sigmask(signal.SIG_BLOCK, STOPPING)
+
+    def reset() -> None:
+        signal.set_wakeup_fd(-1)  # otherwise the parent's event loop would handle the child's signals
+        for number, (own, default) in defaults.items():
+            if signal.getsignal(number) == own:
+                signal.signal(number, default)  # type: ignore[arg-type]
+        _set_mask(masks.before)
+
+    os.register_at_fork(before=block, after_in_parent=lambda: _set_mask(masks.before), after_in_child=reset)
+
+
+def parent_id() -> int:
+    """Return a number that changes when the parent process exits, except on Windows."""
+    return os.getppid() if CAN_SEND else 0
 
 
 def terminate_main_thread() -> None:

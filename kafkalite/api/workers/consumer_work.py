@@ -7,6 +7,9 @@ and the other partitions continue.
 A record that has failed is put back, and is read again when it is due. Its `History` goes to the supervisor, so a
 partition can move to another worker during the wait. After each rebalance, a worker requests the history of a partition
 again. A record without attempts left goes to the dead letter topic, is skipped, or stops the pool (`on_error`).
+
+With until="end", a worker stays until the whole group has committed the pool's end offsets. Until then it may inherit
+partitions: from other workers, from another pool, or from dead members whose sessions have yet to expire.
 """
 
 import logging
@@ -17,9 +20,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_batch
 from kafkalite.api.handle import Owner
+from kafkalite.api.retries import Backoff
 from kafkalite.api.workers.attempt import Attempt, AttemptFailure
 from kafkalite.api.workers.link import SupervisorLink
 from kafkalite.api.workers.messages import LETTERS, MAX_KILLS, History, Job, Retrying, position_text
+from kafkalite.api.workers.suspects import WINDOW, Mark
 from kafkalite.backend import Fetched, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records.dead_letter import undecodable
@@ -33,6 +38,10 @@ if TYPE_CHECKING:
 NO_POLL_LIMIT_MS: Final = 2**31 - 1
 POLL_SECONDS: Final = 0.02
 """How often a worker looks for new records and rebalances while tasks are running. An idle worker does not poll."""
+END_BACKOFF: Final = Backoff(initial=0.01, factor=1.5, maximum=0.5, jitter=0)
+"""How often a worker that has reached its ends checks whether the other members have."""
+END_LOG_CHECKS: Final = 20
+_NO_MARK: Final = -1, Mark()
 
 
 class _Taken(NamedTuple):
@@ -66,6 +75,9 @@ class ConsumerWork:
         )
         self.has_dead_letter = settings["dead_letter"] is not None
         self._ends: Ends = None
+        """The member's own, which may be later than the pool's."""
+        self._limits = dict(job.ends or {})
+        self._end_checks = 0
         self._epoch = "", -1
         self._next_fetch = Deadline(0)
         self._taken: dict[Attempt, _Taken] = {}
@@ -73,10 +85,10 @@ class ConsumerWork:
         """By log id, since the last rebalance."""
         self._due_ms: dict[Hashable, int] = {}
         """When to resume each partition that waits for a retry."""
-
-    def begin(self) -> None:
-        """Prepare, once the group is entered."""
-        self._ends = self.group._ends(self._job.handling.until)
+        self._marks: dict[Hashable, tuple[int, Mark]] = {}
+        """The last mark that this worker committed in each partition, with its offset."""
+        self._found: dict[Hashable, tuple[int, Mark]] = {}
+        """The same for the marks of workers that have died."""
 
     def maintain(self) -> None:
         """Apply changes of the group, and resume the partitions whose retries are due."""
@@ -108,8 +120,15 @@ class ConsumerWork:
         """Return the next record. Returns None at the end, when stopping, or if there is none and it may not wait."""
         member, link = self.group._checked_member(), self._link
         while not link.is_stopping:
+            if self._ends is None and self._job.ends is not None:
+                self._ends = member.end_offsets()
             self.maintain()
             if (partition := member.ready(self._ends)) is not None:
+                if self._ends is not None:
+                    topic, number = member.owned[partition]
+                    if (limit := self._limits.get(TopicPartition(topic.name, number), 0)) < self._ends[partition]:
+                        self._ends[partition] = limit
+                        continue
                 fetched = member.take(partition, 1, self._ends)
                 attempt = fetched and self._attempt(_Taken(partition, member.positions[partition], fetched))
                 if attempt is not None:
@@ -122,9 +141,28 @@ class ConsumerWork:
             else:
                 due_ms = min(self._due_ms.values(), default=None)
                 next_retry = Deadline(None if due_ms is None else max(0, due_ms - clock.boot_ms()) / 1000)
-                if not member.wait(self._ends, next_retry) and not next_retry.passed():
+                if not member.wait(self._ends, next_retry) and not next_retry.passed() and self._is_group_done():
                     break
         return None
+
+    def _is_group_done(self) -> bool:
+        """Return whether the group has finished all records before the pool's ends. If not, sleep briefly."""
+        backend, left = self.group._backend, dict(self._job.ends or {})
+        for one in backend.admin.groups([self._job.group_id])[0].partitions if left else ():
+            name = TopicPartition(one.topic, one.partition)
+            if one.lag == 0 or max(one.start, one.committed or 0) >= min(one.end, left.get(name, 0)):
+                left.pop(name, None)
+            elif one.owner == self.group.member_id and self._end_checks >= END_LOG_CHECKS:
+                self._limits[name] = one.end  # only a later record can take its offset past a transaction's marker
+        existing = backend.topics.names() if left else ()
+        if not (waiting := [name for name in left if name.topic in existing]):
+            return True
+        self._end_checks += 1
+        if self._end_checks == END_LOG_CHECKS:
+            self._link.log(logging.INFO, f"waiting for the other members of the group: {len(waiting)} partitions left")
+        clock.sleep(END_BACKOFF.delay(self._end_checks))
+        self._ends = None
+        return False
 
     def _attempt(self, taken: _Taken) -> Attempt | None:
         """Return the attempt at a record, or else settle it: it is not due yet, or gets no attempt."""
@@ -135,8 +173,13 @@ class ConsumerWork:
             self._settle(taken, is_finished=False)
             self._link.stop()
             return None
+        if log_id not in self._histories:
+            self._find_mark(taken.partition)
         self._histories[log_id] = known
         history = known.of(taken.offset)
+        offset, found = self._found.get(taken.partition, _NO_MARK)
+        if offset == taken.offset and not history.attempts:  # a timeout leaves its mark too
+            history = history._replace(kills=max(history.kills, found.kills))
         if history.kills >= MAX_KILLS or history.attempts >= self._job.max_attempts:
             self._discard_poison_record(taken, history)
             return None
@@ -151,7 +194,43 @@ class ConsumerWork:
         attempt = Attempt(record, log_id, history.attempts + 1, history.kills > 0, topic.retention_ms)
         self._taken[attempt] = taken
         self.group._checked_member().paused.add(taken.partition)
+        if attempt.is_isolated:
+            self._finish(bool)  # first, so that the mark counts no death that another record causes
+        if taken.offset < found.end:
+            self._mark(taken, Mark(history.kills + 1, found.end))
+        elif history.kills or taken.offset >= self._marks.get(taken.partition, _NO_MARK)[1].end:
+            self._mark(taken, Mark(history.kills + 1, taken.offset + WINDOW))
         return attempt
+
+    # Marks
+
+    def _find_mark(self, partition: Hashable) -> None:
+        """Look for the mark of a previous owner."""
+        with suppress(KafkaliteError):  # then one death is not counted
+            offset, metadata = self.group._checked_member().committed_metadata(partition)
+            found = offset, Mark.parse(metadata)
+            if found[1].kills and found != self._marks.get(partition):
+                self._found[partition] = found
+
+    def _mark(self, taken: _Taken, mark: Mark) -> None:
+        self._marks[taken.partition] = taken.offset, mark
+        self._commit(taken, taken.offset, str(mark))
+
+    def _unmark(self, taken: _Taken, *, is_finished: bool) -> None:
+        """Remove the mark of a record that has not killed the worker. A first start may wait for the next commit."""
+        kills = 0
+        for marks in (self._marks, self._found):
+            offset, mark = marks.get(taken.partition, _NO_MARK)
+            if offset == taken.offset:
+                kills = max(kills, mark.kills)
+                marks[taken.partition] = -1, mark
+        if kills > is_finished:
+            self._commit(taken, taken.offset + is_finished, "")
+
+    def _commit(self, taken: _Taken, offset: int, metadata: str) -> None:
+        with suppress(KafkaliteError):  # a full disk or a rebalance must not stop the work
+            member = self.group._checked_member()
+            member.commit({taken.partition: offset}, {taken.partition: metadata}, is_explicit=True)
 
     # Outcomes
 
@@ -188,6 +267,7 @@ class ConsumerWork:
         member = self.group._checked_member()
         if self._is_current(taken):
             member.settle(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
+            self._unmark(taken, is_finished=is_finished)
         member.paused.discard(taken.partition)
 
     def _wait(self, taken: _Taken, due_ms: int) -> None:

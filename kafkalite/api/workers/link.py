@@ -30,6 +30,7 @@ class SupervisorLink:
         self._connection = connection
         self._responses: SimpleQueue[History | None] = SimpleQueue()
         self._member_id = ""
+        self._parent_id = signals.parent_id()
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
         threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
 
@@ -73,6 +74,12 @@ class SupervisorLink:
         self.is_stopping = True
         if self.group is not None:
             self.group.stop()
+
+    def may_start(self) -> bool:
+        """Return whether to start another record. If a handler held the GIL, `_listen` may not have run yet."""
+        if signals.parent_id() != self._parent_id:
+            self.stop()
+        return not self.is_stopping
 
     def send(self, message: object) -> None:
         """Send a message, unless the supervisor has exited: the in-flight records must still finish."""

@@ -1,8 +1,9 @@
 """What the supervisor and a worker exchange: the job, messages over a pipe, and integers in shared memory.
 
 The integers are written one at a time, so after SIGKILL each has either its old or its new value. Three counters come
-first: the records that were handled, retried, and sent to the dead letter topic. Then there is one *seat* for each
-record that the worker may have in flight:
+first: the records that were handled, retried, and sent to the dead letter topic. The supervisor writes the next one,
+which is 1 while the worker must run one record at a time. Then there is one *seat* for each record that the worker may
+have in flight:
 
     0  holds     1 while the handler has a record
     1  log id    of that record's partition
@@ -16,8 +17,9 @@ from typing import Any, Final, Literal, NamedTuple
 
 from kafkalite.api.retries import Backoff
 from kafkalite.backend import Backend, ShareConfig, Subscription
+from kafkalite.model import TopicPartition
 
-HANDLED, RETRIED, LETTERS = range(3)
+HANDLED, RETRIED, LETTERS, SERIAL = range(4)
 HOLDS, LOG, OFFSET, BEGAN, ATTEMPT = range(5)
 MAX_KILLS: Final = 3
 """A record that has killed this many workers gets no more attempts."""
@@ -28,7 +30,7 @@ RecordPosition = tuple[str, int, int]
 
 def seats(concurrency: int) -> range:
     """Return the index of each seat's first integer. `stop` is the number of all integers."""
-    return range(LETTERS + 1, LETTERS + 1 + concurrency * (ATTEMPT + 1), ATTEMPT + 1)
+    return range(SERIAL + 1, SERIAL + 1 + concurrency * (ATTEMPT + 1), ATTEMPT + 1)
 
 
 def position_text(place: RecordPosition) -> str:
@@ -68,6 +70,8 @@ class Job(NamedTuple):
     callbacks: tuple[Any, Any, Any]
     max_attempts: int
     handling: Handling
+    ends: dict[TopicPartition, int] | None = None
+    """With until="end": the end offsets, when the pool started, of the partitions that had records."""
 
 
 class History(NamedTuple):
@@ -140,4 +144,4 @@ class Retired(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """The worker has reached the end of its records."""
+    """The group has finished all records before `Job.ends`."""

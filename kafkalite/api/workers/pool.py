@@ -10,12 +10,13 @@ that delay with each crash, up to 10 s. A worker that ran for a long time resets
     no attempts left, and on_error="raise"     workers finish, and `run` raises a `WorkerError` that names the record
     a worker fails to start three times        the same
     a worker's lifespan raises                 the same, at once
-    the supervisor is killed                   workers see their pipes close, finish and leave
+    the supervisor is killed                   workers see their pipes close, finish and leave; the `reaper` kills those
+                                               that exceed `job_timeout` or `ORPHAN_SECONDS`
 
 **A record that kills its worker** cannot be counted by that worker. So each worker publishes its in-flight records in
 memory that it shares with the supervisor, which counts a kill for each of them when the worker dies. Such a record runs
 alone from then on, so only the one that is at fault reaches the limit. A worker that was killed externally counts too,
-since the supervisor cannot tell the difference.
+since the supervisor cannot tell the difference. For a record that kills the supervisor too, see `suspects`.
 
 A consumer group has one `History` per partition, because only a partition's first unconfirmed record can be in flight.
 It also holds that record's failed attempts, and lasts as long as the supervisor. A worker requests it before the first
@@ -32,6 +33,7 @@ A share group counts deliveries itself, so the supervisor only remembers which r
 its pool: the group archives the record and continues.
 """
 
+import math
 import multiprocessing
 import pickle
 import signal
@@ -65,6 +67,7 @@ from kafkalite.api.workers.messages import (
     MAX_KILLS,
     OFFSET,
     RETRIED,
+    SERIAL,
     Ended,
     Failed,
     History,
@@ -82,13 +85,18 @@ from kafkalite.api.workers.messages import (
     seats,
 )
 from kafkalite.api.workers.share_work import TOPIC_SECONDS, with_current_topics
+from kafkalite.api.workers.suspects import suspects
 from kafkalite.api.workers.worker import main
 from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, ShareMember
+from kafkalite.common.scheduled import due_of
+from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import log
+from kafkalite.model import TopicPartition
 from kafkalite.system import clock, disk, signals
 from kafkalite.system.member_file import new_pool_id
+from kafkalite.system.reaper import Reaper
 
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -115,6 +123,8 @@ SLOW_JOB_MS: Final = 300_000
 """A job that is still running is logged this often."""
 CANCEL_SECONDS: Final = 5.0
 """How long an async handler may take to end after `job_timeout` has canceled it."""
+ORPHAN_SECONDS: Final = 5.0
+"""How long a worker may outlive its supervisor."""
 MAX_SUSPECTS: Final = 10_000
 """How many records of a share group are remembered as having been in flight when a worker died."""
 
@@ -197,6 +207,8 @@ def run(
         return PoolStatus((), is_stopping=True)
     check_topics(backend, group._subscription, settings["dead_letter"])
     _warn_of_idle_workers(group, workers)
+    if job.handling.until is not None:
+        job = job._replace(ends=_ends(backend, group._subscription.names(backend.topics.names)))
     return _Pool(group, backend, job, workers, watch, watch_seconds).run()
 
 
@@ -223,8 +235,35 @@ def run_share_group(
     )  # fmt: skip
     check_picklable(job)
     group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
+    if job.handling.until is not None:
+        _wait_for_due_records(group._backend, [source.topic for source in config.sources])
+        job = job._replace(ends=group._acquisitions.member.end_offsets())
     group._stop_requested = False
     return _Pool(group, group._backend, job, workers, watch, watch_seconds).run()
+
+
+def _ends(backend: Backend, names: Iterable[str]) -> dict[TopicPartition, int]:
+    topics = list(map(backend.topics.get, names))
+    _wait_for_due_records(backend, topics)
+    return {
+        TopicPartition(topic.name, number): end
+        for topic in topics
+        for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items()
+        if start < end
+    }
+
+
+def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> None:
+    """Wait until the scheduled records that are due now are in their topics."""
+    now_ms = clock.now_ms()
+    for topic in topics:
+        first, deadline = b"", clock.Deadline(DEFAULT_TIMEOUT)
+        while (rows := backend.topics.scheduled(topic, b"")) and due_of(rows[0][0]) <= now_ms:
+            if rows[0][0] != first:
+                first, deadline = rows[0][0], clock.Deadline(DEFAULT_TIMEOUT)
+            elif deadline.passed():
+                raise WorkerError(f"the due records of topic {topic.name!r} are not delivered: see the store's log")
+            clock.sleep(TICK_SECONDS)
 
 
 def wait_for_topics(names: Iterable[str], find: Callable[[str], object], is_stopped: Callable[[], bool] = bool) -> bool:
@@ -396,6 +435,15 @@ class _Pool:
         self._is_importable = False
         """Whether any worker has imported the main module."""
         self._failure: WorkerError | None = None
+        self._has_reached_end = False
+        self._serial: set[RecordPosition] = set()
+        """The pool runs one record at a time until these are finished."""
+        self._serial_at = 0.0
+        with suppress(KafkaliteError):  # usually a new group
+            self._serial = suspects(backend, job)
+        if self._serial:
+            _log.warning("%d records may have killed a pool: running one record at a time", len(self._serial))
+        self._reaper = _new_reaper()
 
     def run(self) -> PoolStatus:
         """Run until all workers have exited."""
@@ -405,11 +453,15 @@ class _Pool:
                     self._round()
         finally:
             self._kill()
+            self._reaper.close()
             self._group._stop_requested = False
         if self._watch is not None:
             self._watch(self.status())
         if self._failure is not None:
             raise self._failure
+        if self._signals and self._job.ends is not None and not self._has_reached_end:
+            _log.warning("stopped before the end: records may be left")
+            raise _interruption(self._signals[0])
         return self.status()
 
     def status(self) -> PoolStatus:
@@ -439,11 +491,13 @@ class _Pool:
             _log.info("stopping: finishing the in-flight records; a second signal exits immediately")
         if len(self._signals) > 1:
             self._kill()
-            raise KeyboardInterrupt if self._signals[1] == signal.SIGINT else SystemExit(128 + self._signals[1])
+            raise _interruption(self._signals[1])
         now = clock.monotonic()
-        for slot in self._slots:
+        self._check_serial(now)
+        for slot in self._slots[: 1 if self._serial else None]:
             if slot.process is None and not slot.has_ended and slot.due <= now:
                 self._start(slot)
+        self._update_reaper()
         watched: list[Any] = []
         for slot in self._slots:
             if slot.process is not None:
@@ -467,6 +521,36 @@ class _Pool:
             self._watch_at = now + self._watch_seconds
             self._watch(self.status())
 
+    def _check_serial(self, now: float) -> None:
+        """Let all workers run once the records that may have killed a previous pool are finished."""
+        if self._serial and now >= self._serial_at:
+            self._serial_at = now + IDLE_TICK_SECONDS
+            with suppress(KafkaliteError):  # the next check tries again
+                try:
+                    self._serial = suspects(self._backend, self._job, self._serial)
+                except UnknownTopicError:
+                    self._serial.clear()
+        if self._has_reached_end:
+            self._serial.clear()
+        self._slots[0].words[SERIAL] = bool(self._serial)
+
+    def _update_reaper(self) -> None:
+        """Tell the reaper how long each worker could continue if this process were killed now."""
+        if not self._reaper.is_running():
+            self._reaper.close()
+            self._reaper = _new_reaper()
+        delays, now_ms = {}, clock.boot_ms()
+        for slot in self._slots:
+            if slot.process is not None:
+                began_ms = min((one.began_ms for one in slot.held()), default=now_ms)
+                delays[slot.process.pid] = min(ORPHAN_SECONDS, self._max_seconds() - (now_ms - began_ms) / 1000)
+        self._reaper.watch(delays)
+
+    def _max_seconds(self) -> float:
+        """Return how long a record may be in flight before its worker is killed."""
+        handling = self._job.handling
+        return (handling.timeout or math.inf) + (CANCEL_SECONDS if handling.is_async else 0)
+
     def _tick_seconds(self) -> float:
         """Return how long to wait for a message or an exit."""
         before, self._handled = self._handled, sum(slot.words[HANDLED] for slot in self._slots)
@@ -475,11 +559,11 @@ class _Pool:
 
     def _check_time(self, slot: _Slot) -> None:
         """Kill a worker whose handler has exceeded the job timeout, and report one that is slow."""
-        held, now_ms, handling = slot.held(), clock.boot_ms(), self._job.handling
+        held, now_ms = slot.held(), clock.boot_ms()
         if not held or held[0].log_id not in self._names or slot.timed_out is not None:
             return
-        began_ms, grace = held[0].began_ms, CANCEL_SECONDS if handling.is_async else 0
-        if handling.timeout is not None and now_ms - began_ms > 1000 * (handling.timeout + grace):
+        began_ms = held[0].began_ms
+        if now_ms - began_ms > 1000 * self._max_seconds():
             slot.timed_out = held[0]
             slot.process.kill()
         elif now_ms - max(began_ms, slot.reported_ms) > SLOW_JOB_MS:
@@ -561,7 +645,7 @@ class _Pool:
             case Retired():
                 slot.is_retired = True
             case Ended():
-                slot.has_ended = True
+                slot.has_ended = self._has_reached_end = True
 
     def _send_history(self, slot: _Slot, log_id: int, offset: int) -> None:
         """Tell a worker what is known about a record, including the deaths of workers that have just happened."""
@@ -644,8 +728,6 @@ class _Pool:
                 self._histories[log_id] = before._replace(kills=kills)
         if len(held) > 1:
             return f" with {len(held)} records in flight, each of which will run alone"
-        if kills >= MAX_KILLS and self._job.settings["on_error"] == "raise":
-            self._fail(f"{position_text(place)} killed its worker {kills} times; there is no dead letter topic", place)
         return f" with {position_text(place)} in flight" + (f", {kills} of {MAX_KILLS}" if kills else "")
 
     # Stopping
@@ -688,6 +770,16 @@ class _Pool:
             return
         with suppress(KafkaliteError):
             self._admin.remove_dead_members(self._job.group_id, [one.member_id for one in slots if one.member_id])
+
+
+def _new_reaper() -> Reaper:
+    with signals.blocked_in_children():
+        return Reaper()
+
+
+def _interruption(number: int) -> BaseException:
+    """Return the exception that ends a script with the exit status of a signal."""
+    return KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number)
 
 
 _SIGNALS: Final[Mapping[int, str]] = {-number: number.name for number in signal.Signals}

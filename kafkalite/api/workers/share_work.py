@@ -13,7 +13,7 @@ from kafkalite.api.handle import Owner
 from kafkalite.api.workers.attempt import Attempt, AttemptFailure
 from kafkalite.api.workers.link import SupervisorLink
 from kafkalite.api.workers.messages import LETTERS, Job, position_text
-from kafkalite.backend import AcknowledgeType, Backend, ShareConfig, ShareEnds
+from kafkalite.backend import AcknowledgeType, Backend, ShareConfig
 from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.model import Record, ShareRecord
@@ -62,12 +62,7 @@ class ShareWork:
         self.group: ShareGroup[Any, Any] = job.make_group(store, config, is_worker=True)
         self._acquisitions = self.group._acquisitions
         self.has_dead_letter = config.dead_letter is not None
-        self._ends: ShareEnds = None
         self._letters_before: int = link.words[LETTERS]
-
-    def begin(self) -> None:
-        """Prepare, once the group is entered."""
-        self._ends = self.group._reading(self._job.handling.until, None).ends
 
     def maintain(self) -> None:
         """Publish how many records this member archived, including those that killed other workers."""
@@ -83,7 +78,7 @@ class ShareWork:
             if item is None:
                 count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
                 try:
-                    if not acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0)):
+                    if not acquisitions.fetch(count, self._job.ends, Deadline(None if may_wait else 0)):
                         break
                 except UnknownTopicError as error:
                     self._link.log(logging.WARNING, f"leaving the group: {error}")

@@ -55,6 +55,7 @@ from kafkalite.api.workers.messages import (
     LOG,
     OFFSET,
     RETRIED,
+    SERIAL,
     Ended,
     Imported,
     Job,
@@ -289,7 +290,6 @@ class WorkerProcess:
         with work.group as group:
             link.group = group
             link.send(Ready())
-            work.begin()
             while not link.is_stopping and self._calls != self._handling.max_jobs and self._step(start):
                 pass
             self._finish()
@@ -302,8 +302,9 @@ class WorkerProcess:
         """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
         is_idle = not self._running
         attempt = None
-        if self._free and (is_idle or not next(iter(self._running)).is_isolated):
-            attempt = self._work.take(len(self._free), may_wait=is_idle)
+        is_serial = self._link.words[SERIAL]
+        if self._free and (is_idle or not (is_serial or next(iter(self._running)).is_isolated)):
+            attempt = self._work.take(1 if is_serial else len(self._free), may_wait=is_idle)
         else:
             self._work.maintain()
         if attempt is None:
@@ -311,6 +312,9 @@ class WorkerProcess:
             return not is_idle
         if attempt.is_isolated:
             self._finish()
+        if not self._link.may_start():
+            self._work.put_back(attempt)
+            return False
         words, seat = self._link.words, self._free.pop()
         words[seat + LOG], words[seat + OFFSET] = attempt.log_id, attempt.record.offset
         words[seat + BEGAN], words[seat + ATTEMPT] = clock.boot_ms(), attempt.number

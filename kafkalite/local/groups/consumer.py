@@ -30,6 +30,7 @@ from operator import setitem
 from kafkalite.backend import Fetched, MemberConfig
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
+from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
@@ -293,6 +294,11 @@ class LocalMember:
 
     def committed(self, partition: int) -> int | None:
         return self.membership.committed(*self.owned[partition])
+
+    def committed_metadata(self, partition: int) -> tuple[int, str]:
+        topic, number = self.owned[partition]
+        found = read_offsets(self._engine, self.group_id, [TopicPartition(topic.name, number)])
+        return next(((one.offset, one.metadata) for one in found.values()), (-1, ""))
 
     def bounds(self, partition: int) -> tuple[int, int]:
         return self._assignment.bounds(partition)

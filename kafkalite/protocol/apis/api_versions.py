@@ -8,6 +8,9 @@ from collections.abc import Sequence
 from kafkalite.formats.codec.fields import Boolean, Int16, Int32, Int64, String, Struct, field
 from kafkalite.protocol.api import Api
 
+WORKER_SOFTWARE = "kafkalite-worker"
+"""The `client_software_name` of a worker of a pool."""
+
 
 class ApiVersionsRequest(Struct):
     """The client names itself."""

@@ -34,6 +34,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import log
+from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
 from kafkalite.remote.connection import MIN_TIMEOUT
 from kafkalite.remote.failure import client_code, code_of, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
@@ -117,7 +118,8 @@ class KafkaMember:
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
-        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings)
+        software = {"client_software_name": WORKER_SOFTWARE} if config.is_worker else {}
+        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings | software)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
         self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
@@ -567,6 +569,10 @@ class KafkaMember:
         """Return the group's committed offset for a partition."""
         (found,) = self._committed_offsets([partition], CALL_SECONDS)
         return found.offset if found.offset >= 0 else None
+
+    def committed_metadata(self, partition: PartitionKey) -> tuple[int, str]:
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        return found.offset, found.metadata or ""
 
     def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
         """Look up the group's offsets, which are negative where it has none."""

@@ -11,6 +11,7 @@ import re
 
 from kafkalite.protocol.apis.api_versions import (
     API_VERSIONS,
+    WORKER_SOFTWARE,
     ApiVersionsRequest,
     ApiVersionsResponse,
     FinalizedFeatureKey,
@@ -38,6 +39,7 @@ async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsRe
         and not all(map(SOFTWARE.fullmatch, names))
     ):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST, api_keys=())
+    call.stream.is_worker = request.client_software_name == WORKER_SOFTWARE
     return ApiVersionsResponse(
         error_code=0 if ENDPOINT.serves(call.version) else ErrorCode.UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,

@@ -28,6 +28,7 @@ class Peer(Protocol):
     """A connection."""
 
     is_ended: bool
+    is_worker: bool
 
 
 class _Reservation(NamedTuple):

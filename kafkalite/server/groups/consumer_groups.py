@@ -65,6 +65,8 @@ CODES: Final[Mapping[str, int]] = {
     "inconsistent_protocol": ErrorCode.UNSUPPORTED_ASSIGNOR,
 }
 """Kafka's codes for the reasons of a `GroupError`."""
+RECONNECT_MS: Final = 3000
+"""What is left of the session of a pool's worker once its connection has closed. The whole pool may be dead."""
 
 
 class TopicAccess(NamedTuple):
@@ -550,7 +552,10 @@ class ConsumerGroups:
         """Remove the clients whose heartbeats timed out, unless this process itself was stopped."""
         now = clock.boot_ms()
         is_late, self._ticked_ms = may_be_late and now - self._ticked_ms > LATE_MS, now
-        for client in list(self._clients.values()):
+        for key, client in list(self._clients.items()):
+            if (peer := self._admission.peer(key)) is not None and peer.is_ended and peer.is_worker:
+                expired_ms = now - client.membership.settings["session_timeout_ms"]
+                client.heartbeat_ms = min(client.heartbeat_ms, expired_ms + RECONNECT_MS)
             if is_late:
                 client.heartbeat_ms = now
             elif now - client.heartbeat_ms > (timeout_ms := client.membership.settings["session_timeout_ms"]):
