@@ -196,9 +196,9 @@ class ConsumerWork:
         self.group._checked_member().paused.add(taken.partition)
         if attempt.is_isolated:
             self._finish(bool)  # first, so that the mark counts no death that another record causes
-        if taken.offset < found.end:
+        if found.covers(taken.offset):
             self._mark(taken, Mark(history.kills + 1, found.end))
-        elif history.kills or taken.offset >= self._marks.get(taken.partition, _NO_MARK)[1].end:
+        elif history.kills or not self._marks.get(taken.partition, _NO_MARK)[1].covers(taken.offset):
             self._mark(taken, Mark(history.kills + 1, taken.offset + WINDOW))
         return attempt
 

@@ -27,6 +27,10 @@ class Mark(NamedTuple):
     def __str__(self) -> str:
         return f"kafkalite worker: start {self.kills}, window ends at {self.end}"
 
+    def covers(self, offset: int) -> bool:
+        """Return whether an offset is in its window."""
+        return self.end - WINDOW <= offset < self.end
+
     @classmethod
     def parse(cls, metadata: str) -> "Mark":
         """Return the mark in an offset's metadata, or else an empty one."""

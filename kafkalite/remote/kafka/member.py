@@ -118,8 +118,7 @@ class KafkaMember:
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
-        software = {"client_software_name": WORKER_SOFTWARE} if config.is_worker else {}
-        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings | software)
+        self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
         self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
@@ -597,16 +596,17 @@ class KafkaMember:
         return self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
 
 
-def _new_consumer(
-    cluster: KafkaCluster, group_id: str, settings: Mapping[str, Any], protocol_settings: dict[str, Any]
-) -> ConsumerClient:
+def _new_consumer(cluster: KafkaCluster, config: MemberConfig, protocol_settings: dict[str, Any]) -> ConsumerClient:
+    settings = config.settings
     values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
     if settings["group_instance_id"] is not None:
         values["group_instance_id"] = settings["group_instance_id"]
+    if config.is_worker:
+        values["client_software_name"] = WORKER_SOFTWARE
     poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
     return cluster.client(
         ConsumerClient,
-        group_id=group_id,
+        group_id=config.group_id,
         enable_auto_commit=False,
         enable_partition_eof=True,
         auto_offset_reset=settings["auto_offset_reset"],

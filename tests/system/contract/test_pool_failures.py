@@ -9,13 +9,17 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.api.workers import pool
 from kafkalite.api.workers.suspects import WINDOW
+from kafkalite.storage.internal_logs import OFFSETS_LOG
+from kafkalite.system import clock
 from tests.default.api.workers.test_pool import fill
 from tests.default.contract.kit import blocking_only, only
 from tests.kit.manual_clock import until
@@ -181,9 +185,6 @@ def test_kills_at_different_records_do_not_add_up(store: kafkalite.Store, work: 
 
 @only("file")
 def test_marks_do_not_cost_a_commit_for_each_record(store: kafkalite.Store) -> None:
-    from kafkalite.api.store import engine_of
-    from kafkalite.storage.internal_logs import OFFSETS_LOG
-
     fill(store, numbers(WINDOW))
     run(store, handlers.blocking, is_queue=False, dead_letter=None)
     assert engine_of(store).read(lambda snapshot: snapshot.log_end_offset(OFFSETS_LOG)) < WINDOW / 10
@@ -236,12 +237,9 @@ def test_a_burst_includes_the_scheduled_records_that_are_due(
     jobs = fill(store, [])
     jobs.append(b"due", delay=1)
     jobs.append(b"later", delay=3600)
-    now_ms = pool.clock.now_ms
-    with monkeypatch.context() as patch:  # due for the pool, but not delivered yet
-        clock = type("Clock", (), {"__getattr__": lambda _, name: getattr(kafkalite.system.clock, name)})()
-        clock.now_ms = lambda: now_ms() + 1000
-        patch.setattr(pool, "clock", clock)
-        run(store, handlers.blocking, is_queue=is_queue)
+    ahead = SimpleNamespace(**vars(clock) | {"now_ms": lambda: clock.now_ms() + 1000})
+    monkeypatch.setattr(pool, "clock", ahead)  # the record is due for the pool, but not delivered yet
+    run(store, handlers.blocking, is_queue=is_queue)
     assert values("handled") == ["due"]
 
 

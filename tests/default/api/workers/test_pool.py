@@ -53,6 +53,9 @@ def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store
     group = getattr(store, kind)("g", "jobs")
     with pytest.raises(ConfigError, match="retries=-1 is not valid"):
         group.run(handle, retries=-1)
+    for bad in (0, True, 1.5):
+        with pytest.raises(ConfigError, match=f"max_jobs={bad} is not valid"):
+            group.run(handle, max_jobs=bad)
     with pytest.raises(ConfigError, match="dead_letter=7 is not valid"):
         group.run(handle, dead_letter=7)
     with pytest.raises(ConfigError, match="a topic that the group itself reads"):

@@ -29,7 +29,8 @@ def _seconds(record: Any) -> float:
 
 
 def _act(record: Any) -> None:
-    if record.value == b"killer" or (record.value.startswith(b"once") and values("began").count(record.value.decode()) == 1):
+    is_first_once = record.value.startswith(b"once") and values("began").count(record.value.decode()) == 1
+    if record.value == b"killer" or is_first_once:
         os.killpg(0, signal.SIGKILL)
     elif record.value == b"gil" and values("began").count("gil") == 1:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
