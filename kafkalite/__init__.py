@@ -47,7 +47,7 @@ from kafkalite.version import __version__
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
-    from kafkalite.api.retries import Backoff, DoNotRetry, RetryAfter
+    from kafkalite.api.retries import Backoff, Defer, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
     from kafkalite.server.controlled import ControlledServer
@@ -69,6 +69,7 @@ __all__ = [
     "ControlledServer",
     "DeadLetter",
     "Delivery",
+    "Defer",
     "DoNotRetry",
     "GroupInfo",
     "GroupMember",
@@ -115,6 +116,7 @@ _LAZY = {
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.server.controlled",
     "DeadLetter": "kafkalite.api.dead_letters",
+    "Defer": "kafkalite.api.retries",
     "DoNotRetry": "kafkalite.api.retries",
     "RetryAfter": "kafkalite.api.retries",
     "Server": "kafkalite.server.server",

@@ -385,7 +385,7 @@ class AcknowledgeType(StrEnum):
     ACCEPT = "accept"
     RELEASE = "release"
     RETURN = "return"
-    """Release records that the application never saw, without counting the delivery."""
+    """Release records without counting the delivery: the application never saw them, or has deferred them."""
     REJECT = "reject"
     RENEW = "renew"
     """Restart the lock."""
@@ -394,7 +394,7 @@ class AcknowledgeType(StrEnum):
 
 
 class Acknowledgement(NamedTuple):
-    """The acknowledgement of offsets `first` to `last`. Released records become available after `delay_ms`."""
+    """The acknowledgement of offsets `first` to `last`. Released or returned records wait for `delay_ms`."""
 
     first: int
     last: int
@@ -412,6 +412,8 @@ class ShareConfig(NamedTuple):
     max_delivery_count: int
     acquire_timeout_ms: int
     dead_letter: TopicState | None
+    has_priority: bool = False
+    """Whether a record is acquired only if no earlier source has one available."""
 
     def retention_ms(self, topic: str) -> float:
         """Return the retention of one of the member's topics."""

@@ -222,6 +222,10 @@ _ROWS: Final = (
     Setting("topic", "merge_batches", bool, True, (),
             "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd.",
             is_extension=True),
+    Setting("topic", "delete_finished", bool, False, (),
+            "Whether records are removed once all consumer groups and share groups of the topic have finished them. "
+            "Plain readers and mirrors do not count. Nothing is removed while there is no group.",
+            is_public=True, is_extension=True),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
@@ -429,6 +433,7 @@ class TopicSettings(TypedDict, total=False):
     compression_type: Literal["producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"]
     key_index: bool
     merge_batches: bool
+    delete_finished: bool
     max_decompressed_message_bytes: int
     message_timestamp_after_max_ms: int
     message_timestamp_before_max_ms: int

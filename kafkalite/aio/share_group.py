@@ -214,6 +214,22 @@ class ShareGroup(Generic[K, V]):
         """
         self._checked_sync().release(record, delay)
 
+    def defer(self, record: Record[K, V], delay: float | timedelta) -> None:
+        """Have a record delivered again later, without counting this delivery: a rate limit is reached, for example.
+
+        A record can be deferred any number of times. Otherwise this is like `release`.
+
+        Args:
+            record: An in-flight record of this member.
+            delay: Seconds, or a `timedelta`, before the record is available again; at most one year.
+
+        Raises:
+            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._checked_sync().defer(record, delay)
+
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
 

@@ -484,6 +484,7 @@ class Store:
         group_id: str,
         topics: Topic[K, V] | Sequence[Topic[K, V]],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -494,6 +495,7 @@ class Store:
         group_id: str,
         topics: str | Sequence[str],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -504,6 +506,7 @@ class Store:
         group_id: str,
         topics: Sequence[str | Topic[Any, Any]],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -513,6 +516,7 @@ class Store:
         group_id: str,
         topics: Any,
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -525,6 +529,8 @@ class Store:
         Args:
             group_id: The name of the group (`group.id`).
             topics: One or more topics of this store, or their names. A topic passed by name has `bytes` as values.
+            priority: Take the topics in the order listed: a record is delivered only if no earlier topic has one
+                available. Otherwise the topics take turns.
             max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
                 (`group.share.delivery.count.limit`).
             acquire_timeout_ms: Milliseconds for which a record is locked for its member, 1 to 3600000
@@ -540,11 +546,11 @@ class Store:
             UnknownTopicError: A topic does not exist.
             StorePermissionError: The store is read-only, or an ACL denies access.
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
-                was passed a `dead_letter`.
+                was passed `priority` or `dead_letter`.
         """
         self._context.check_open()
         self._sync._handle.check_writable()
-        sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms)
+        sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
         wanted = [handle_of(one) for one in sync_share_group.listed(topics)]
         letters = None if dead_letter is None else handle_of(dead_letter)
 
@@ -552,6 +558,7 @@ class Store:
             return self._sync.share_group(
                 group_id,
                 wanted,
+                priority=priority,
                 max_delivery_count=max_delivery_count,
                 acquire_timeout_ms=acquire_timeout_ms,
                 dead_letter=letters,

@@ -758,7 +758,7 @@ class ConsumerGroup(Generic[K, V]):
             retries: How many times to retry a record after the handler raises. `None` means 4. Only its own
                 partition waits.
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
-                about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
+                about 1 s, 5 s, 25 s and 125 s. A handler may raise `RetryAfter`, `Defer` or `DoNotRetry` instead.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
             on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and

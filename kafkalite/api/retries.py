@@ -1,4 +1,4 @@
-"""When a worker pool retries a record: `Backoff`, and the two exceptions with which a handler overrides it."""
+"""When a worker pool retries a record: `Backoff`, and the exceptions with which a handler overrides it."""
 
 import math
 import random
@@ -13,6 +13,8 @@ from kafkalite.model import Record
 from kafkalite.system import clock
 
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
+MIN_DEFERRAL: Final = 0.001
+"""Seconds. Without a delay, a deferred record would be the next one again, and no other would have its turn."""
 EXPIRES: Final = "the topic's retention would remove it before its next attempt"
 
 
@@ -79,7 +81,7 @@ def backoff_of(given: Backoff | float | None) -> Backoff:
     return Backoff(given, 1, given, 0)
 
 
-def _from_header(text: str) -> float:
+def _from_header(name: str, text: str) -> float:
     """Return the seconds that a `Retry-After` header states as a number or as a date."""
     from email.utils import parsedate_to_datetime  # noqa: PLC0415  (slow to import)
 
@@ -88,14 +90,23 @@ def _from_header(text: str) -> float:
     try:
         when = parsedate_to_datetime(text)
     except ValueError:
-        raise ConfigError(f"RetryAfter's delay={text!r} is not valid: pass seconds or an HTTP date") from None
+        raise ConfigError(f"{name}={text!r} is not valid: pass seconds or an HTTP date") from None
     return when.replace(tzinfo=when.tzinfo or UTC).timestamp() - clock.now_ms() / 1000
+
+
+def _seconds(name: str, delay: float | timedelta | str) -> float:
+    given = _from_header(name, delay) if isinstance(delay, str) else delay
+    seconds = given.total_seconds() if isinstance(given, timedelta) else given
+    if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
+        seconds = 0
+    _check(name, seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
+    return seconds
 
 
 class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
     """Raise this in a pool's handler to choose the delay before the record's next attempt.
 
-    It uses up an attempt like any other exception. The delay is exact: `Backoff` neither limits nor varies it.
+    It uses up an attempt like any other exception; `Defer` does not. `Backoff` neither limits nor varies the delay.
 
     Args:
         delay: Seconds, a `timedelta`, or the text of an HTTP `Retry-After` header (RFC 9110); at most one year. A
@@ -109,13 +120,33 @@ class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
     """
 
     def __init__(self, delay: float | timedelta | str) -> None:
-        given = _from_header(delay) if isinstance(delay, str) else delay
-        seconds = given.total_seconds() if isinstance(given, timedelta) else given
-        if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
-            seconds = 0
-        _check("RetryAfter's delay", seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
-        super().__init__(seconds)
-        self.seconds: float = seconds
+        self.seconds: float = _seconds("RetryAfter's delay", delay)
+        super().__init__(self.seconds)
+
+    def __str__(self) -> str:
+        return f"{self.seconds:g} s"
+
+
+class Defer(Exception):  # noqa: N818  (as above)
+    """Raise this in a pool's handler to get the record again later, without using up an attempt.
+
+    It means "not now", as when a rate limit is reached, and is not logged as a failure. A record can be deferred any
+    number of times. In a consumer group, the later records of its partition wait with it.
+
+    Args:
+        delay: Seconds, a `timedelta`, or the text of an HTTP `Retry-After` header (RFC 9110); at most one year. A
+            negative delay counts as 0.
+
+    Attributes:
+        seconds: The delay in seconds.
+
+    Raises:
+        ConfigError: The delay is not valid.
+    """
+
+    def __init__(self, delay: float | timedelta | str) -> None:
+        self.seconds: float = _seconds("Defer's delay", delay)
+        super().__init__(self.seconds)
 
     def __str__(self) -> str:
         return f"{self.seconds:g} s"

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
-from kafkalite.api.retries import EXPIRES, Backoff, expires_within
+from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, Backoff, expires_within
 from kafkalite.api.topic import Topic
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
@@ -46,7 +46,7 @@ class ShareGroup(Generic[K, V]):
     accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
     record is delivered at least once, in no particular order.
 
-    One thread at a time may request records. Any thread may call `accept`, `release`, `reject`, `commit` and `stop`.
+    One thread at a time may request records. Any thread may acknowledge them, or call `commit` and `stop`.
 
     Attributes:
         group_id: The name of the group (`group.id`).
@@ -295,6 +295,25 @@ class ShareGroup(Generic[K, V]):
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
             UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
         """
+        self._give_back(record, AcknowledgeType.RELEASE, delay)
+
+    def defer(self, record: Record[K, V], delay: float | timedelta) -> None:
+        """Have a record delivered again later, without counting this delivery: a rate limit is reached, for example.
+
+        A record can be deferred any number of times. Otherwise this is like `release`.
+
+        Args:
+            record: An in-flight record of this member.
+            delay: Seconds, or a `timedelta`, before the record is available again; at most one year.
+
+        Raises:
+            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
+            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._give_back(record, AcknowledgeType.RETURN, delay)
+
+    def _give_back(self, record: Record[K, V], kind: AcknowledgeType, delay: float | timedelta) -> None:
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY:
             raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
@@ -309,7 +328,9 @@ class ShareGroup(Generic[K, V]):
             if self._config.dead_letter is not None and expires_within(seconds, record, retention_ms):
                 acquisitions.acknowledge(record, AcknowledgeType.REJECT, message=f"was released, but {EXPIRES}")
                 return
-        acquisitions.acknowledge(record, AcknowledgeType.RELEASE, seconds)
+        acquisitions.acknowledge(
+            record, kind, max(seconds, MIN_DEFERRAL) if kind is AcknowledgeType.RETURN else seconds
+        )
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
@@ -369,7 +390,7 @@ class ShareGroup(Generic[K, V]):
             retries: How many times to retry a record after the handler raises. `None` means the group's
                 `max_delivery_count` minus one, which is 4 by default.
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
-                about 1 s, 5 s, 25 s and 125 s. A handler overrides it by raising `RetryAfter` or `DoNotRetry`.
+                about 1 s, 5 s, 25 s and 125 s. A handler may raise `RetryAfter`, `Defer` or `DoNotRetry` instead.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
             dead_letter: The dead letter topic or its name. `None` uses the group's.
@@ -451,9 +472,11 @@ class _Records(Iterator[ShareRecord[K, V]], Generic[K, V]):
         return self._group._next(self._reading, self._timeout)
 
 
-def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int) -> None:
+def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int, priority: object) -> None:
     """Raise `InvalidGroupIdError` or `ConfigError` for settings that no share group can have."""
     check_group_id(group_id)
+    if not isinstance(priority, bool):
+        raise ConfigError(f"priority={priority!r} is not valid: pass True, and list the most urgent topic first")
     _check_number("max_delivery_count", max_delivery_count, MAX_DELIVERY_COUNT)
     _check_number("acquire_timeout_ms", acquire_timeout_ms, MAX_ACQUIRE_TIMEOUT_MS)
 
@@ -489,6 +512,7 @@ def share_config(
     max_delivery_count: int,
     acquire_timeout_ms: int,
     dead_letter: Topic[Any, Any] | None,
+    priority: bool,
 ) -> ShareConfig:
     """Return a member's configuration. Raises `ConfigError` for topics that a share group cannot have."""
     names = [topic.name for topic in topics]
@@ -498,4 +522,4 @@ def share_config(
         check_dead_letter(dead_letter._backend, dead_letter.name, names)
     sources = [Source(topic._state, topic.key_serde, topic.value_serde) for topic in topics]
     letters = None if dead_letter is None else dead_letter._state
-    return ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters)
+    return ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters, priority)

@@ -510,6 +510,7 @@ class Store:
         group_id: str,
         topics: Topic[K, V] | Sequence[Topic[K, V]],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -520,6 +521,7 @@ class Store:
         group_id: str,
         topics: str | Sequence[str],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -530,6 +532,7 @@ class Store:
         group_id: str,
         topics: Sequence[str | Topic[Any, Any]],
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -539,6 +542,7 @@ class Store:
         group_id: str,
         topics: Any,
         *,
+        priority: bool = False,
         max_delivery_count: int = 5,
         acquire_timeout_ms: int = 30_000,
         dead_letter: str | Topic[Any, Any] | None = None,
@@ -551,6 +555,8 @@ class Store:
         Args:
             group_id: The name of the group (`group.id`).
             topics: One or more topics of this store, or their names. A topic passed by name has `bytes` as values.
+            priority: Take the topics in the order listed: a record is delivered only if no earlier topic has one
+                available. Otherwise the topics take turns.
             max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
                 (`group.share.delivery.count.limit`).
             acquire_timeout_ms: Milliseconds for which a record is locked for its member, 1 to 3600000
@@ -566,16 +572,16 @@ class Store:
             UnknownTopicError: A topic does not exist.
             StorePermissionError: The store is read-only, or an ACL denies access.
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
-                was passed a `dead_letter`.
+                was passed `priority` or `dead_letter`.
         """
         from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
 
         self._handle.check_writable()
-        check_settings(group_id, max_delivery_count, acquire_timeout_ms)
+        check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
         handles = [self._own_topic(one) for one in listed(topics)]
         letters = None if dead_letter is None else self._own_topic(dead_letter)
         group: ShareGroup[Any, Any] = ShareGroup(
-            self, share_config(group_id, handles, max_delivery_count, acquire_timeout_ms, letters)
+            self, share_config(group_id, handles, max_delivery_count, acquire_timeout_ms, letters, priority)
         )
         self._handle.children.add(group)
         return group

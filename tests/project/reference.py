@@ -68,7 +68,7 @@ SECTIONS = (
     ("Producing", ("Producer", "Delivery", "RecordMetadata")),
     ("Transactions", ("Transaction",)),
     ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
-    ("Retries in worker pools", ("Backoff", "RetryAfter", "DoNotRetry")),
+    ("Retries in worker pools", ("Backoff", "RetryAfter", "Defer", "DoNotRetry")),
     ("Dead letters", ("dead_letters", "DeadLetter", "resend", "ResendReport")),
     ("Records", ("Record", "RecordBatch", "TopicPartition")),
     ("SQL", ("QueryResult",)),

@@ -42,6 +42,8 @@ MAX_ACQUIRED_BYTES: Final = 4 << 20
 BATCH_SECONDS: Final = 0.1
 PREFETCH_SECONDS: Final = 0.5
 """How long a pool's worker keeps records that it has not started. After that, other workers may acquire them."""
+PRIORITY_PREFETCH_SECONDS: Final = 0.08
+"""The same for any member with priorities. With the next exchange, an urgent record then waits at most 100 ms."""
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 
@@ -83,6 +85,9 @@ class Acquisitions:
         self._backend = backend
         self._group_id = config.group_id
         self._is_worker = is_worker
+        self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS if config.has_priority else is_worker * PREFETCH_SECONDS
+        self._prefetch_end_ms = math.inf
+        """When to return the ready records, in milliseconds since boot."""
         self._is_closed = False
         self._sizer = AcquisitionSizer()
         self._record_bytes: dict[TopicPartition, int] = {}
@@ -148,6 +153,8 @@ class Acquisitions:
         """Put the next ready record in flight. Skips records whose locks have expired."""
         now_ms = clock.boot_ms()
         with self._lock:
+            if now_ms >= self._prefetch_end_ms:
+                self._end_prefetch()
             while self._ready:
                 item = self._ready.popleft()
                 if item.until_ms > now_ms:
@@ -297,19 +304,29 @@ class Acquisitions:
             partition = TopicPartition(batch.fetched.source.topic.name, batch.fetched.partition)
             self._record_bytes[partition] = batch.record_bytes
             items += _deserialize(partition, batch)
-        self._sizer.begin(len(items))
+        is_limited = self._prefetch_seconds and len(items) > 1
         with self._lock:
+            self._sizer.begin(len(items))
             self._ready.extend(items)
-        if self._is_worker and len(items) > 1:
-            background.after(PREFETCH_SECONDS, _weak_task(self._end_prefetch, items[-1].until_ms))
+            self._prefetch_end_ms = clock.boot_ms() + 1000 * self._prefetch_seconds if is_limited else math.inf
+        if is_limited:
+            background.after(self._prefetch_seconds, _weak_task(self._check_prefetch, self._prefetch_end_ms))
 
-    def _end_prefetch(self, until_ms: int) -> None:
-        """Return the records of an acquisition that are still ready, so that a slow job does not delay them."""
+    def _check_prefetch(self, end_ms: float) -> None:
         with self._lock:
-            if not self._ready or self._ready[0].until_ms > until_ms:
-                return
-            self._return_ready()
-        self._schedule_write()
+            is_ended = end_ms == self._prefetch_end_ms and self._end_prefetch()
+        if is_ended:
+            self._write()
+
+    def _end_prefetch(self) -> bool:
+        """Return the records that are still ready, so that a slow job delays neither them nor more urgent ones.
+
+        At least one record of each acquisition is delivered. The caller holds `_lock`.
+        """
+        if not self._ready or self._ready[0].was_delivered or not self._sizer.give_up(len(self._ready)):
+            return False
+        self._return_ready()
+        return True
 
 
 class AcquisitionSizer:
@@ -326,6 +343,13 @@ class AcquisitionSizer:
         """Start timing the records that were just acquired."""
         self._count = count
         self._began = clock.monotonic()
+
+    def give_up(self, unused: int) -> bool:
+        """Acquire only as many records next time as were used now. Return False, and change nothing, if none was."""
+        if unused >= self._count:
+            return False
+        self._want, self._count = self._count - unused, 0
+        return True
 
     def next(self) -> int:
         """Return how many records to acquire next, now that the previous ones are processed."""

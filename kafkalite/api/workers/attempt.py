@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, NamedTuple
 
-from kafkalite.api.retries import DoNotRetry, RetryAfter
+from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
 from kafkalite.errors import text_of
 from kafkalite.model import Record
 
@@ -28,8 +28,9 @@ class AttemptFailure(NamedTuple):
     text: str
     lines: str = ""
     delay: float | None = None
-    """The seconds of a `RetryAfter`."""
+    """The seconds of a `RetryAfter` or `Defer`."""
     is_final: bool = False
+    is_deferred: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -60,11 +61,10 @@ def _described(error: BaseException) -> AttemptFailure:
     lines = "\n".join(text_of(one).rstrip() for one in traceback.format_exception(type(error), error, frames))
     leaves = sorted(_leaves(error), key=lambda one: not isinstance(one, DoNotRetry))
     text = text_of("; ".join(dict.fromkeys(map(_text_with_cause, leaves))))
-    delay = max((one.seconds for one in leaves if isinstance(one, RetryAfter)), default=None)
-    is_deliberate = isinstance(error, RetryAfter | DoNotRetry) and error.__context__ is None
-    return AttemptFailure(
-        text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, isinstance(leaves[0], DoNotRetry)
-    )
+    delay = max((one.seconds for one in leaves if isinstance(one, RetryAfter | Defer)), default=None)
+    is_deliberate = isinstance(error, RetryAfter | Defer | DoNotRetry) and error.__context__ is None
+    is_final, is_deferred = isinstance(leaves[0], DoNotRetry), all(isinstance(one, Defer) for one in leaves)
+    return AttemptFailure(text, "" if is_deliberate else f"\n{lines.rstrip()}", delay, is_final, is_deferred)
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
@@ -75,7 +75,7 @@ def _leaves(error: BaseException) -> list[BaseException]:
 
 
 def _text_with_cause(error: BaseException) -> str:
-    cause = error.__cause__ if isinstance(error, RetryAfter | DoNotRetry) else None
+    cause = error.__cause__ if isinstance(error, RetryAfter | Defer | DoNotRetry) else None
     return _text(error) if cause is None else f"{_text(error)} (from {_text(cause)})"
 
 
@@ -106,7 +106,7 @@ async def call_async(
         outcome = _not_awaited(result) if inspect.iscoroutine(result) else Outcome.HANDLED
     if limit.expired():  # even if the handler suppressed the cancellation
         failure = outcome if isinstance(outcome, AttemptFailure) else AttemptFailure("")
-        return failure._replace(text=f"a timeout after job_timeout={seconds:g} s")
+        return failure._replace(text=f"a timeout after job_timeout={seconds:g} s", is_deferred=False)
     return outcome
 
 

@@ -163,11 +163,12 @@ class ConsumerWork:
         """Leave a record to the next worker, without counting the attempt."""
         self._settle(self._taken.pop(attempt), is_finished=False)
 
-    def retry(self, attempt: Attempt, seconds: float) -> None:
+    def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
         """Deliver a record again after a delay."""
         taken, due_ms = self._taken.pop(attempt), clock.boot_ms() + round(1000 * seconds) + 1
         before = self._histories.get(attempt.log_id, History()).of(taken.offset)
-        history = self._histories[attempt.log_id] = before._replace(attempts=attempt.number, due_ms=due_ms)
+        attempts = attempt.number if is_counted else attempt.number - 1
+        history = self._histories[attempt.log_id] = before._replace(attempts=attempts, due_ms=due_ms)
         self._link.send(Retrying(attempt.log_id, history))
         self._wait(taken, due_ms)
 

@@ -10,6 +10,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.api.handle import Owner
+from kafkalite.api.retries import MIN_DEFERRAL
 from kafkalite.api.workers.attempt import Attempt, AttemptFailure
 from kafkalite.api.workers.link import SupervisorLink
 from kafkalite.api.workers.messages import LETTERS, Job, position_text
@@ -113,9 +114,12 @@ class ShareWork:
         """Return a record to the group, without counting the delivery."""
         self._acknowledge(attempt.record, AcknowledgeType.RETURN)
 
-    def retry(self, attempt: Attempt, seconds: float) -> None:
+    def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
         """Release a record with a delay."""
-        self._acknowledge(attempt.record, AcknowledgeType.RELEASE, seconds)
+        if is_counted:
+            self._acknowledge(attempt.record, AcknowledgeType.RELEASE, seconds)
+        else:
+            self._acknowledge(attempt.record, AcknowledgeType.RETURN, max(seconds, MIN_DEFERRAL))
 
     def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         """Reject a record that has failed permanently."""

@@ -352,13 +352,15 @@ class WorkerProcess:
 
     def _retry_or_discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         seconds = self._handling.backoff.delay(attempt.number) if failure.delay is None else failure.delay
-        if failure.is_final or attempt.number >= self._job.max_attempts:
+        if failure.is_final or (attempt.number >= self._job.max_attempts and not failure.is_deferred):
             self._work.discard(attempt, failure)
             return
         if self._work.has_dead_letter and expires_within(seconds, attempt.record, attempt.retention_ms):
             self._work.discard(attempt, failure._replace(text=f"{failure.text}; {EXPIRES}"))
             return
-        self._work.retry(attempt, seconds)
+        self._work.retry(attempt, seconds, is_counted=not failure.is_deferred)
+        if failure.is_deferred:
+            return
         self._link.words[RETRIED] += 1
         text = f"failed, attempt {attempt.number} of {self._job.max_attempts}: {failure.text}"
         text += f"; retrying in {round(seconds, 2):g} s"

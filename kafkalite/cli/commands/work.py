@@ -85,6 +85,7 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
     "--share", "is_share_group", is_flag=True,
     help="The group is a share group, a job queue: workers share partitions, without ordering.",
 )  # fmt: skip
+@click.option("--priority", is_flag=True, help="With --share: take the topics in the order given, not in turns.")
 @click.option(
     "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, MAX_WORKERS), default=1,
     show_default=True, metavar="N", help="Worker processes.",
@@ -139,6 +140,7 @@ def work(
     group: str,
     topics: Sequence[str],
     is_share_group: bool,
+    priority: bool,
     lifespan: str | None,
     on_error: Literal["raise", "skip", "dead_letter"] | None,
     dead_letter: str | None,
@@ -169,6 +171,8 @@ def work(
         raise click.UsageError(
             "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
         )
+    if priority and not is_share_group:
+        raise click.UsageError("--priority applies only to a job queue: add --share")
     limits = _share_settings(settings) if is_share_group else {}
     started = monotonic()
     with open_store(store, write=True) as opened, _shown(opened, group) as watch:
@@ -181,7 +185,7 @@ def work(
             return
         handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
         if is_share_group:
-            queue = opened.share_group(group, handles, **limits)
+            queue = opened.share_group(group, handles, priority=priority, **limits)
             status = pool.run_share_group(queue, found, watch=watch, **options)
         else:
             members = opened.consumer_group(group, handles, config=settings)

@@ -14,6 +14,7 @@ from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
 from kafkalite.local.share_groups.state import PartitionScan, SharePartitionKey, ShareState, ShareStep
@@ -61,14 +62,20 @@ class LocalShareMember:
         self._caching: set[SharePartitionKey] = set()
         """The partitions whose readers may have a batch."""
         self._watched_count = 0
+        self._ranks = {source.topic.name: rank for rank, source in enumerate(config.sources)}
 
     def join(self) -> None:
         self._engine.check_open()  # a forked child reopens the store, with member files of its own
         self._check_group_config()
-        topics = [source.topic.name for source in self._config.sources]
+        names = [source.topic.name for source in self._config.sources]
+
+        def enter(snapshot: WritableSnapshot) -> list[Append]:
+            assignment = membership.assign(snapshot, self._config.group_id, filter(None, map(snapshot.topic, names)))
+            return [*self._state.enter(snapshot, self.member_id, names), *assignment]
+
         file = self._engine.member_files.create(self._file_name)
         try:
-            self._engine.decide(lambda snapshot: self._state.enter(snapshot, self.member_id, topics))
+            self._engine.decide(enter)
         except BaseException:
             self._engine.member_files.end(file)
             raise
@@ -151,8 +158,22 @@ class LocalShareMember:
     def _scan(self, ends: ShareEnds) -> tuple[PartitionScan, dict[SharePartitionKey, int] | None]:
         """Scan the active partitions. Also return the offsets before which they are readable."""
         keys = self._state.active(with_retries=ends is not None)
+        if self._config.has_priority:
+            keys.sort(key=self._rank)
         readable = self._readable(keys, ends)
         return self._state.scan_partitions(keys, readable), readable
+
+    def _rank(self, key: SharePartitionKey) -> int:
+        return self._ranks[key.topic.name]
+
+    def _most_urgent(self, step: ShareStep) -> list[SharePartitionKey]:
+        """Return the candidates of one topic. The scan has not seen the records that this step makes available."""
+        keys = [*step.candidates]
+        for key, some in step.acknowledgements.items():
+            if any(one.type in (AcknowledgeType.RELEASE, AcknowledgeType.RETURN) and not one.delay_ms for one in some):
+                keys.append(key)
+        first = min(map(self._rank, keys), default=0)
+        return [key for key in keys if self._rank(key) == first]
 
     def _readable(self, keys: Iterable[SharePartitionKey], ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
         """Return these ends, lowered to the open transactions that the member has met recently."""
@@ -227,6 +248,8 @@ class LocalShareMember:
             self._state.next_turn()
             scan, step.ends = self._scan(exchange.ends)
             step.candidates = scan.candidates
+            if self._config.has_priority:
+                step.candidates = self._most_urgent(step)
             self._touched.update(step.candidates)
         if exchange.is_last:
             step.leaves = list(self._touched)

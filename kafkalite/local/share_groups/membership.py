@@ -8,8 +8,8 @@ next member that joins removes them.
 
 A member's id ends with the name of its file (`member_file`), whose lock shows whether the member is alive.
 
-The group's epoch, and the topics that Kafka clients were ever assigned, are durable records of `__consumer_offsets`.
-Only Kafka clients change them: other members have no assignments.
+The group's epoch, and the topics that its members were ever assigned, are durable records of `__consumer_offsets`.
+Only Kafka clients change the epoch: other members read all partitions of their topics.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -48,17 +48,22 @@ def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState
     epoch = group_epoch(snapshot, group_id)
     if not epoch:  # it was deleted after its last member left
         return []
+    record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
+    raised = Append(OFFSETS_LOG, internal_logs.batch_of([(record.key(), record.value())]))
+    return [raised, *assign(snapshot, group_id, assigned)]
+
+
+def assign(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) -> list[Append]:
+    """Return the record that adds these topics to those of a group, if they are new or have grown."""
     topics = assigned_topics(snapshot, group_id)
     for one in assigned:
         numbers = tuple(range(one.partition_count))
         topics[one.topic_id] = TopicPartitions(topic_id=one.topic_id, topic=one.name, partitions=numbers)
-    record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
-    raised = Append(OFFSETS_LOG, internal_logs.batch_of([(record.key(), record.value())]))
-    return [raised, *set_assigned_topics(snapshot, group_id, topics.values())]
+    return set_assigned_topics(snapshot, group_id, topics.values())
 
 
 def assigned_topics(snapshot: Snapshot, group_id: str) -> dict[bytes, TopicPartitions]:
-    """Return the topics that Kafka clients of a group were assigned, by id."""
+    """Return the topics that members of a group were assigned, by id."""
     key = ShareGroupStatePartitionMetadata.key_of(group_id=group_id)
     value = snapshot.state(OFFSETS_LOG, key)
     record = None if value is None else decode(OFFSETS_LOG, key, value)

@@ -132,8 +132,8 @@ class ShareStep:
     """Archived records that must still be sent to the dead letter topic."""
 
     def partitions(self) -> list[SharePartitionKey]:
-        """Return all share partitions that are stepped."""
-        return list(dict.fromkeys([*self.acknowledgements, *self.candidates, *self.leaves, *self.letters]))
+        """Return all share partitions that are stepped, the candidates first."""
+        return list(dict.fromkeys([*self.candidates, *self.acknowledgements, *self.leaves, *self.letters]))
 
     def begin(self) -> None:
         """Clear the results: an aborted transaction is decided again."""
@@ -589,6 +589,13 @@ class ShareState:
             snapshot.set_share_locks(state_key, value)
         forgotten = [append for key in starts for append in retries.forget(snapshot, key.state_key)]
         return [Append(SHARE_LOG, internal_logs.batch_of(changed)), *forgotten] if changed else forgotten
+
+
+def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
+    """Return the offset before which the group has finished all records, and none waits for a retry."""
+    stored = _read(snapshot, key.state_key)
+    _, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
+    return min(stored.start_offset if stored else 0, MAX_OFFSET if lowest is None else lowest)
 
 
 def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:

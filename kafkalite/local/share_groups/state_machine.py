@@ -64,7 +64,7 @@ class Trigger(StrEnum):
     ABANDON = "abandon"
     """The owner left, or its process exited."""
     POSTPONE = "postpone"
-    """The owner released the record with a delay."""
+    """The owner released or returned the record with a delay."""
     RESUME = "resume"
     EXHAUST = "exhaust"
     """The record reached the delivery limit."""
@@ -525,17 +525,14 @@ class SharePartition:
                 if span.owner != event.owner or (span.state, one.type) not in TRANSITIONS:
                     outputs.append(Refused(span.first, span.last, one.type))
                     continue
-                if (
-                    one.delay_ms
-                    and one.type is AcknowledgeType.RELEASE
-                    and span.delivery_count < self.max_delivery_count
-                ):
-                    self._put(at, _after(span, Trigger.POSTPONE))
-                    outputs.append(Postponed(span.first, span.last, span.delivery_count, one.delay_ms))
-                    continue
                 changed = _after(span, one.type, owner, until_ms)
+                is_freed = changed.state is RecordState.AVAILABLE
+                if one.delay_ms and is_freed and changed.delivery_count < self.max_delivery_count:
+                    self._put(at, _after(span, Trigger.POSTPONE))
+                    outputs.append(Postponed(span.first, span.last, changed.delivery_count, one.delay_ms))
+                    continue
                 self._put(at, changed)
-                if changed.state is RecordState.AVAILABLE:
+                if is_freed:
                     outputs.append(Freed(span.first, span.last, one.type))
             if expected <= one.last:
                 outputs.append(Refused(expected, one.last, one.type))

@@ -43,6 +43,7 @@ class ShareSettings(Struct):
     max_delivery_count: Int16
     acquire_timeout_ms: Int32
     dead_letter: ShareTopic | None = None
+    has_priority: Boolean = False
 
 
 class OffsetRange(Struct):
@@ -129,4 +130,4 @@ class ShareResponse(Struct):
     partitions: Sequence[PartitionState] = ()
 
 
-SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=0, last=0, flexible=0)
+SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=1, last=1, flexible=0)

@@ -56,6 +56,8 @@ class KafkaShareMember:
             )
         if config.dead_letter is not None:
             raise unsupported("dead letter topic for share groups", f"omit dead_letter=, {_INSTEAD}")
+        if config.has_priority:
+            raise unsupported("priority for share groups", f"omit priority=, {_INSTEAD}")
         self._cluster = cluster
         self._config = config
         self._name = f"share group {config.group_id!r}"
@@ -217,7 +219,7 @@ class KafkaShareMember:
     # What the share consumer cannot do
 
     def check_delay(self) -> None:
-        raise unsupported("delayed release", f"omit delay=, {_INSTEAD}")
+        raise unsupported("delayed release or defer()", f"call release() without delay=, {_INSTEAD}")
 
     def renew(self, member_ids: Collection[str], timeout: float) -> None:
         raise unsupported("lock renewal, which run() needs", f"iterate over the group in each process, {_INSTEAD}")

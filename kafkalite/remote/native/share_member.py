@@ -54,6 +54,7 @@ class ServerShareMember:
             dead_letter=None
             if config.dead_letter is None
             else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID),
+            has_priority=config.has_priority,
         )
         self._link: BrokerLink | None = None
         self._outage: Retries | None = None
@@ -71,7 +72,7 @@ class ServerShareMember:
     def _join(self, deadline: Deadline) -> None:
         self._link = link = self._connection.open_leader(deadline)
         try:
-            response = link.call(SHARE, self._request(ShareAction.JOIN), deadline)
+            response = link.call(SHARE, self._request(ShareAction.JOIN), deadline, SHARE.last)
             if response.failure is not None:
                 raise error_of(response.failure)
             self.member_id = response.member_id
@@ -121,7 +122,7 @@ class ServerShareMember:
         until_ms = clock.boot_ms() + self._settings.acquire_timeout_ms  # the server's lock starts later
         try:
             self._connection.renew_login(self._link, deadline)
-            response = self._link.call(SHARE, request, deadline)
+            response = self._link.call(SHARE, request, deadline, SHARE.last)
             failure = None if response.failure is None else error_of(response.failure)
             if isinstance(failure, NotLeaderError | FencedMemberError):
                 raise NotLeaderError(str(failure))

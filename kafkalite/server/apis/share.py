@@ -1,4 +1,4 @@
-"""Share, version 0: runs a `LocalShareMember` for a client of kafkalite.
+"""Share, version 1: runs a `LocalShareMember` for a client of kafkalite.
 
 A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
@@ -99,7 +99,8 @@ def _config(request: ShareRequest, call: Call) -> ShareConfig:
     key, value = resolve_key(None), resolve(None)
     sources = [Source(authorized_topic(call, one.name, one.topic_id), key, value) for one in settings.topics]
     dead_letter = None if letters is None else authorized_topic(call, letters.name, letters.topic_id, "WRITE")
-    return ShareConfig(request.group_id, sources, settings.max_delivery_count, settings.acquire_timeout_ms, dead_letter)
+    limits = settings.max_delivery_count, settings.acquire_timeout_ms
+    return ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
 
 
 def _attached(request: ShareRequest, call: Call) -> AttachedMember:
@@ -247,7 +248,7 @@ def _partition_state(state: Mapping[str, Any]) -> PartitionState:
 ENDPOINT = Endpoint(
     SHARE,
     share,
-    versions=(0, 0),
+    versions=(1, 1),
     permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(COMMITS),
     quota=CONSUMER,

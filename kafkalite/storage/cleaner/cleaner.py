@@ -5,7 +5,8 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     1  changes     for each log that has changed, deletes the index rows of removed batches, counts the new ones, and
                    records when steps 2 and 3 are due (`changed_logs`). It is repeated after each of the next steps
     2  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
-                   (`retention`). Removes the groups that have been unused for `offsets_retention_minutes`
+                   (`retention`, and `Groups` for `delete_finished`). Removes the groups that have been unused for
+                   `offsets_retention_minutes`
     3  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
     4  segments    moves live batches out of segments that are mostly dead, and frees the dead ones (`segment_space`)
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
@@ -33,10 +34,10 @@ import contextlib
 import threading
 import weakref
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice, takewhile
-from typing import Final
+from typing import Final, Protocol
 
 import lmdb
 import msgpack
@@ -58,7 +59,7 @@ from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
-from kafkalite.storage.cleaner.retention import apply_retention, limits
+from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
 from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -84,12 +85,22 @@ WARNING_PERIOD_MS: Final = 86_400_000
 SWEPT: Final = ledger.MEMOS + b"swept"
 
 
+class Groups(Protocol):
+    """What the cleaner needs to know about groups, which `storage` does not have."""
+
+    def delete_unused(self, engine: Engine, oldest_ms: int) -> int:
+        """Delete the groups that were last used before a time. Return the number of rows read."""
+
+    def finished(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
+        """Return the offset before which all groups have finished, for partitions that have such records."""
+
+
 class Cleaner:
     """Cleans one store. One per engine: see `scheduler.cleaner_of`."""
 
-    def __init__(self, engine: Engine, expire_groups: Callable[[Engine, int], int]) -> None:
+    def __init__(self, engine: Engine, groups: Callable[[], Groups | None]) -> None:
         self._engine = weakref.ref(engine)
-        self._expire_groups = expire_groups
+        self._groups = groups
         self.has_deferred = False
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._warned: set[tuple[str, str]] = set()
@@ -341,8 +352,11 @@ class Cleaner:
         """Run the steps that append to the journal."""
         changed_logs.update(engine)
         problems, old, superseded, merged = list[str](), 0, 0, 0
+        groups = self._groups()
         for topic, due in _due_logs(engine):
             with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
+                if groups and topic.settings["delete_finished"]:
+                    old += raise_starts(engine, due, groups.finished(engine, topic, due))
                 starts, count = apply_retention(engine, topic, due)
                 old += count
                 if count:
@@ -351,7 +365,8 @@ class Cleaner:
             self._sweep(engine, "offsets", WARNING_PERIOD_MS, self._warn)
         with self._isolated("unused groups and transactional ids are not removed", problems):
             settings = engine.settings()
-            self._sweep(engine, "groups", 60_000 * settings["offsets_retention_minutes"], self._expire_groups)
+            if groups:
+                self._sweep(engine, "groups", 60_000 * settings["offsets_retention_minutes"], groups.delete_unused)
             self._sweep(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
         if force:
             while queues := engine.read(delayed.due_queues, 0, 1):  # of deleted topics: the timer would take seconds
@@ -442,4 +457,7 @@ def _may_have_work(engine: Engine) -> bool:
         if len(changed) > SMALL_TABLE_ROWS or (first and ledger.DUE_KEY.unpack(first)[1] <= clock.now_ms()):
             return True
         topics = (ledger.owner(transaction, int.from_bytes(key[1:])) for key in changed)
-        return any(topic.is_compacted or max(limits(topic)) >= 0 for topic in topics if topic)
+        return any(
+            topic.is_compacted or topic.settings["delete_finished"] or max(limits(topic)) >= 0
+            for topic in filter(None, topics)
+        )

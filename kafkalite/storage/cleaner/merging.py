@@ -63,7 +63,7 @@ ROWS_PER_COMMIT: Final = 128
 def max_bytes(topic: TopicState) -> int:
     """Return the uncompressed size of a topic's copies; 0 if it is not merged."""
     settings, (_, retention_bytes) = topic.settings, retention.limits(topic)
-    if not settings["merge_batches"] or topic.is_compacted:
+    if not settings["merge_batches"] or settings["delete_finished"] or topic.is_compacted:
         return 0
     size: int = min(INDEXED_BYTES if settings["key_index"] else PLAIN_BYTES, settings["max_message_bytes"])
     return size if retention_bytes < 0 else min(size, retention_bytes // COPIES_PER_RETENTION)

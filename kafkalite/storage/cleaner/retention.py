@@ -78,6 +78,8 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: To
     row = index.batch_at(transaction, log_id, start)
     if row is not None and 0 <= retention_bytes <= ledger.totals(transaction, log_id).size - row.length:
         return 0
+    if row is not None and topic.settings["delete_finished"]:  # a group may finish records at any time
+        return 0
     if row is None or retention_ms < 0:
         return ledger.NEVER
     oldest_ms = min(row.max_timestamp, timestamp_of(engine, log_id, row))
@@ -105,9 +107,14 @@ def apply_retention(engine: Engine, topic: TopicState, logs: Mapping[int, int]) 
             ends.append(exceeding(published.stored(engine, log_id), size - retention_bytes))
         if (end := max(filter(None, ends), default=0)) > start:
             starts[partition] = end
+    return starts, raise_starts(engine, logs, starts)
+
+
+def raise_starts(engine: Engine, logs: Mapping[int, int], starts: Mapping[int, int]) -> int:
+    """Raise the log start offsets, given by partition like the logs; return the number of records removed."""
     by_log = [(logs[partition], start) for partition, start in starts.items()]
     parts = range(0, len(by_log), LOGS_PER_STEP)
-    return starts, sum(remove_before(engine, dict(by_log[first : first + LOGS_PER_STEP])) for first in parts)
+    return sum(remove_before(engine, dict(by_log[first : first + LOGS_PER_STEP])) for first in parts)
 
 
 def timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:

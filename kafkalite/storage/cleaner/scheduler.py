@@ -7,7 +7,6 @@ for its timer cleans when it closes the store. The cleaner itself is imported wh
 import contextlib
 import math
 import weakref
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +18,7 @@ from kafkalite.storage.index import index
 from kafkalite.system import background, clock, lifecycle
 
 if TYPE_CHECKING:
-    from kafkalite.storage.cleaner.cleaner import Cleaner
+    from kafkalite.storage.cleaner.cleaner import Cleaner, Groups
 
 POLL_SECONDS: Final = 60.0
 """Maximum time between two checks of whether a cleaning is due. Another process may change the interval."""
@@ -46,7 +45,7 @@ class CleanerScheduler:
         self._engine = weakref.ref(engine)
         self._guard = FailureGuard(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
-        self._expire_groups: Callable[[Engine, int], int] | None = None
+        self._groups: Groups | None = None
         """None until the scheduler is started."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -56,15 +55,12 @@ class CleanerScheduler:
         if self._cleaner is None:
             from kafkalite.storage.cleaner.cleaner import Cleaner  # noqa: PLC0415  (slow to import)
 
-            self._cleaner = Cleaner(engine, self._expire)
+            self._cleaner = Cleaner(engine, lambda: self._groups)
         return self._cleaner
 
-    def start(self, engine: Engine, expire_groups: Callable[[Engine, int], int]) -> None:
-        """Clean regularly while the store is open. Call it again after the store's settings change.
-
-        The cleaner calls `expire_groups(engine, oldest_ms)`, because `storage` does not know what a group is.
-        """
-        self._expire_groups = expire_groups
+    def start(self, engine: Engine, groups: "Groups") -> None:
+        """Clean regularly while the store is open. Call it again after the store's settings change."""
+        self._groups = groups
         engine.hooks.on_reopen, engine.hooks.on_new_segment = self._start_timer, self._clean_for_space
         engine.hooks.on_full = self._make_room
         self._start_timer()
@@ -86,9 +82,6 @@ class CleanerScheduler:
             with contextlib.suppress(KafkaliteError, ImportError, OSError):
                 if engine.positions().tail != self._first_tail and _seconds_until_due(engine) <= 0:
                     self.cleaner(engine).clean_now()
-
-    def _expire(self, engine: Engine, oldest_ms: int) -> int:
-        return 0 if self._expire_groups is None else self._expire_groups(engine, oldest_ms)
 
     def _reset(self) -> None:
         """Start without a timer. A forked child does not have its parent's."""

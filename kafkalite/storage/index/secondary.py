@@ -194,7 +194,7 @@ def _contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
 
 
 def _assigned(key: bytes, value: bytes) -> list[bytes]:
-    """Return the ids of the topics that were assigned to the Kafka clients of a share group."""
+    """Return the ids of the topics that were assigned to the members of a share group."""
     from kafkalite.formats.codec.internal_records import decode  # noqa: PLC0415  (rarely used)
 
     return [topic.topic_id for topic in getattr(decode(key[1], key[2:], value), "initialized_topics", ())]

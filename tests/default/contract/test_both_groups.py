@@ -253,3 +253,55 @@ def test_a_record_that_was_not_confirmed_is_delivered_again(store: Store, kind: 
         assert [next(group.records()).value for _ in range(2)] == ["a", "a"]
     with kind.member(jobs) as group:
         assert drain(group) == [*"ab"]
+
+
+def start_after_cleaning(store: Store, topic: kafkalite.Topic[Any, Any]) -> int:
+    store.compact()
+    return topic.beginning_offsets()[0]
+
+
+def finish(kind: Kind, topic: kafkalite.Topic[Any, Any], count: int) -> None:
+    with kind.member(topic) as group:
+        assert len(list(group.records(until=None, max_records=count, timeout=60))) == count
+
+
+@pytest.mark.parametrize("is_other_a_queue", [False, True])
+def test_finished_records_are_removed_once_every_group_has_finished_them(
+    store: Store, kind: Kind, is_other_a_queue: bool
+) -> None:
+    jobs, kept = store.topic("jobs", delete_finished=True), store.topic("kept")
+    for topic in (jobs, kept):
+        topic.append_many([b"job"] * 10)
+    assert (len(list(jobs.read())), start_after_cleaning(store, jobs)) == (10, 0)  # there is no group yet
+    other = Kind(store, is_other_a_queue)
+    with other.member(jobs) as group:
+        if not is_other_a_queue:
+            assert next(iter(group.records(until=None, timeout=60))).offset == 0  # a remote member joins when it reads
+    finish(kind, jobs, 6)
+    assert start_after_cleaning(store, jobs) == 0  # the other group has only joined
+    finish(other, jobs, 3)
+    assert start_after_cleaning(store, jobs) == 3
+    store.admin.delete_group(other.name)
+    assert start_after_cleaning(store, jobs) == 6
+    finish(kind, jobs, 4)
+    finish(kind, kept, 10)
+    assert (start_after_cleaning(store, jobs), start_after_cleaning(store, kept)) == (10, 0)
+    kept.alter(delete_finished=True)
+    assert start_after_cleaning(store, kept) == 10
+    assert jobs.append(b"next").offset == 10
+
+
+@pytest.mark.parametrize("how", ["release", "defer"])
+def test_a_record_that_is_in_flight_or_waits_for_a_retry_is_not_finished(store: Store, how: str) -> None:
+    jobs = store.topic("jobs", delete_finished=True)
+    jobs.append_many([b"job"] * 10)
+    with store.share_group("g", jobs) as group:
+        records = group.poll(timeout=60)
+        for record in records[:2] + records[3:5] + records[6:]:
+            group.accept(record)
+        getattr(group, how)(records[5], 3600)
+        group.commit()
+        assert start_after_cleaning(store, jobs) == 2
+        group.reject(records[2])
+        group.commit()
+        assert start_after_cleaning(store, jobs) == 5

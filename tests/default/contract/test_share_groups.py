@@ -17,6 +17,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
+from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.contract.kit import CLUSTERS, only, over
 from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
@@ -140,6 +141,60 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
 
 
 @not_on_kafka
+@pytest.mark.parametrize("delay", [0, 0.01])
+def test_a_deferred_record_uses_no_delivery_and_holds_up_no_other(
+    store: Store, jobs: Topic[bytes, int], delay: float
+) -> None:
+    seen: list[Any] = []
+    with store.share_group("g", jobs, max_delivery_count=2) as group:
+        for record in group.records():
+            seen.append(record)
+            counts = [count for value, count in deliveries(seen) if value == 0]
+            if record.value == 0 and len(counts) == 4:
+                group.release(record)
+            elif record.value == 0 and (len(counts) < 8 or 5 not in dict(deliveries(seen))):
+                group.defer(record, delay)
+        assert group.archived_count == 0
+    assert counts[:8] == [1, 1, 1, 1, 2, 2, 2, 2]
+    assert [one for one in deliveries(seen) if one[0]] == [(value, 1) for value in range(1, 6)]
+
+
+@not_on_kafka
+@pytest.mark.parametrize("limit", [1, 5])
+def test_priority_takes_the_topics_in_the_order_listed(store: Store, limit: int) -> None:
+    topics = [store.topic(name, value=int, partitions=10) for name in ("urgent", "normal", "bulk")]
+    for number in range(60):
+        topics[2 - number // 20].append(number, partition=number % 10)
+    with store.share_group("g", topics, priority=True, max_delivery_count=limit) as group:
+        assert [record.topic for record in group.records()] == [one.name for one in topics for _ in range(20)]
+
+
+@not_on_kafka
+def test_a_released_urgent_record_comes_before_the_others(store: Store, jobs: Topic[bytes, int]) -> None:
+    urgent = store.topic("urgent", value=int)
+    urgent.append(9)
+    with store.share_group("g", [urgent, jobs], priority=True) as group:
+        for count in (1, 2, 3):
+            [record] = group.poll(timeout=PATIENCE)
+            assert deliveries([record]) == [(9, count)]
+            group.release(record)
+
+
+@not_on_kafka
+def test_prefetched_records_delay_an_urgent_one_by_at_most_100_ms(store: Store) -> None:
+    urgent, bulk = store.topic("urgent", value=int), store.topic("bulk", value=int)
+    bulk.append_many(range(300))
+    seen: list[Any] = []
+    with store.share_group("g", [urgent, bulk], priority=True) as group:
+        for record in group.records(None, max_records=301, timeout=PATIENCE):
+            seen.append(record)
+            if len(seen) == 100:  # by now the member acquires many records at a time
+                urgent.append(-1)
+                clock.sleep(0.1)
+    assert deliveries(seen) == [(value, 1) for value in [*range(100), -1, *range(100, 300)]]
+
+
+@not_on_kafka
 def test_the_end_waits_for_an_expired_lock(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", jobs, acquire_timeout_ms=200) as slow, store.share_group("g", jobs) as other:
         [record] = slow.poll(1, timeout=PATIENCE)
@@ -171,6 +226,7 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
         ({"dead_letter": foreign}, ConfigError),
         ({"dead_letter": "jobs"}, ConfigError),
         ({"dead_letter": "missing"}, UnknownTopicError),
+        ({"priority": 1}, ConfigError),
         ({"max_delivery_count": 0}, ConfigError),
         ({"acquire_timeout_ms": 0.5}, ConfigError),
     ):
@@ -186,6 +242,7 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
             lambda: group.records(timeout="1"),
             lambda: group.records(max_records=0),
             lambda: group.release(record, delay=-1),
+            lambda: group.defer(record, "1"),
             lambda: group.accept(record.offset),
         ]
         if isinstance(group, kafkalite.ShareGroup):  # asyncio has no `run`
@@ -199,7 +256,12 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
 @only(*CLUSTERS)
 def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Topic[bytes, int], name: str) -> None:
     settings: dict[str, Any]
-    for settings in ({"dead_letter": store.topic("dead")}, {"max_delivery_count": 3}, {"acquire_timeout_ms": 20_000}):
+    for settings in (
+        {"dead_letter": store.topic("dead")},
+        {"max_delivery_count": 3},
+        {"acquire_timeout_ms": 20_000},
+        {"priority": True},
+    ):
         with pytest.raises(UnsupportedError, match=next(iter(settings))):
             store.share_group(name, jobs, **settings).__enter__()
     if isinstance(store, Store):  # asyncio has no `run`
@@ -207,7 +269,13 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
             store.share_group(name, jobs).run(print)
     with store.share_group(name, jobs) as group:
         [record] = group.poll(1, timeout=PATIENCE)
-        for call in (group.records, group.lag, group.describe, lambda: group.release(record, delay=1)):
+        for call in (
+            group.records,
+            group.lag,
+            group.describe,
+            lambda: group.release(record, delay=1),
+            lambda: group.defer(record, 0),
+        ):
             with pytest.raises(UnsupportedError):
                 started(call())
         group.accept(record)

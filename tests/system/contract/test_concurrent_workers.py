@@ -64,6 +64,18 @@ def test_a_handler_overrides_the_backoff(store: kafkalite.Store, is_queue: bool,
 
 @not_on_clusters
 @both_kinds
+@both_handlers
+def test_a_deferred_record_uses_no_attempt(store: kafkalite.Store, is_queue: bool, handler: Any) -> None:
+    store.topic("dead")
+    fill(store, [b"busy", b"mixed", b"a"])
+    run(store, handler, is_queue=is_queue, retries=1, backoff=0.01)
+    assert (values("began").count("busy"), values("began").count("mixed")) == (9, 2)
+    handled = values("handled")
+    assert (sorted(handled) if is_queue else handled[::-1], list(letters(store))) == (["a", "busy"], [b"mixed"])
+
+
+@not_on_clusters
+@both_kinds
 def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
     store.topic("dead")
     fill(store, [b"bad"])

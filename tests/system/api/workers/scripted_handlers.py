@@ -33,6 +33,10 @@ def _act(record: Any) -> None:
         case b"later":
             _note("failed", time.monotonic())
             raise kafkalite.RetryAfter(0.3)
+        case b"busy" if (count := values("began").count("busy")) < 9:
+            raise ValueError("this one is bad") if count == 3 else kafkalite.Defer(0.01)
+        case b"mixed":
+            raise ExceptionGroup("tasks", [kafkalite.Defer(0.01), ValueError("this one is bad")])
         case b"never":
             raise kafkalite.DoNotRetry("no such address") from KeyError("x")
         case b"kill":
