@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Final
 
+from kafkalite.system.platform import native
+
 WAIT_SECONDS: Final = 0.25
 
 if sys.platform == "win32":
@@ -29,9 +31,6 @@ else:
     """How many pipes and processes `multiprocessing.connection.wait` accepts."""
 
     def _block(numbers: Iterable[int]) -> set[int]:
-        from multiprocessing import resource_tracker  # noqa: PLC0415  (only pools need it)
-
-        resource_tracker.ensure_running()  # if the block starts it, it unblocks the signals
         return signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 
     def _unblock(numbers: Iterable[int]) -> set[int]:
@@ -67,6 +66,10 @@ def terminate_like_ctrl_c() -> None:
 @contextlib.contextmanager
 def blocked_in_children() -> Iterator[None]:
     """Block the `STOPPING` signals. A process that is spawned meanwhile gets them after `start_child`."""
+    if CAN_SEND:
+        from multiprocessing import resource_tracker  # noqa: PLC0415  (only pools need it)
+
+        resource_tracker.ensure_running()  # if the block starts it, it unblocks the signals
     before = _block(STOPPING)
     try:
         yield
@@ -102,7 +105,7 @@ def _reset_after_fork(on_termination: Handler) -> None:
     defaults = {signal.SIGTERM: (on_termination, signal.SIG_DFL), signal.SIGINT: (_ignore, signal.default_int_handler)}
 
     def block() -> None:
-        masks.before = signal.pthread_sigmask(signal.SIG_BLOCK, STOPPING)
+        masks.before = _block(STOPPING)
 
     def reset() -> None:
         signal.set_wakeup_fd(-1)  # otherwise the parent's event loop would handle the child's signals
@@ -111,7 +114,7 @@ def _reset_after_fork(on_termination: Handler) -> None:
                 signal.signal(number, default)  # type: ignore[arg-type]
         _set_mask(masks.before)
 
-    os.register_at_fork(before=block, after_in_parent=lambda: _set_mask(masks.before), after_in_child=reset)
+    native.at_fork(before=block, after_in_parent=lambda: _set_mask(masks.before), after_in_child=reset)
 
 
 def parent_id() -> int:

@@ -139,7 +139,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.semaphores": "the flags of `sem_open`",
         "api.workers.worker": "exits although a handler has left threads running",
         "system.reaper": "kills processes",
-        "system.signals": "resets handlers after a fork",
+        "system.signals": "notices the exit of the parent process",
         "api.export.files": "flushes an exported file",
         "console.query": "watches standard input on a descriptor of its own",
         "backup.bucket": "reads the credentials, to keep them out of errors",
