@@ -76,7 +76,7 @@ class ConsumerWork:
         self.has_dead_letter = settings["dead_letter"] is not None
         self._ends: Ends = None
         """The member's own, which may be later than the pool's."""
-        self._limits = dict(job.ends or {})
+        self._limits: dict[Any, int] = dict(job.ends or {})
         self._end_checks = 0
         self._epoch = "", -1
         self._next_fetch = Deadline(0)
@@ -89,6 +89,7 @@ class ConsumerWork:
         """The last mark that this worker committed in each partition, with its offset."""
         self._found: dict[Hashable, tuple[int, Mark]] = {}
         """The same for the marks of workers that have died."""
+        self._has_suspects = False
 
     def maintain(self) -> None:
         """Apply changes of the group, and resume the partitions whose retries are due."""
@@ -126,7 +127,7 @@ class ConsumerWork:
             if (partition := member.ready(self._ends)) is not None:
                 if self._ends is not None:
                     topic, number = member.owned[partition]
-                    if (limit := self._limits.get(TopicPartition(topic.name, number), 0)) < self._ends[partition]:
+                    if (limit := self._limits.get((topic.name, number), 0)) < self._ends[partition]:
                         self._ends[partition] = limit
                         continue
                 fetched = member.take(partition, 1, self._ends)
@@ -168,7 +169,8 @@ class ConsumerWork:
         """Return the attempt at a record, or else settle it: it is not due yet, or gets no attempt."""
         topic, number = taken.fetched.source.topic, taken.fetched.partition
         log_id = self._link.log_id(topic.name, number, topic.topic_id)
-        known = self._histories.get(log_id) or self._link.history(log_id, taken.offset)
+        offset = taken.offset
+        known = self._histories.get(log_id) or self._link.history(log_id, offset)
         if known is None:
             self._settle(taken, is_finished=False)
             self._link.stop()
@@ -176,10 +178,12 @@ class ConsumerWork:
         if log_id not in self._histories:
             self._find_mark(taken.partition)
         self._histories[log_id] = known
-        history = known.of(taken.offset)
-        offset, found = self._found.get(taken.partition, _NO_MARK)
-        if offset == taken.offset and not history.attempts:  # a timeout leaves its mark too
+        history = known.of(offset)
+        found_at, found = self._found.get(taken.partition, _NO_MARK)
+        if found_at == offset and not history.attempts:  # a timeout leaves its mark too
             history = history._replace(kills=max(history.kills, found.kills))
+        if history.kills:
+            self._has_suspects = True
         if history.kills >= MAX_KILLS or history.attempts >= self._job.max_attempts:
             self._discard_poison_record(taken, history)
             return None
@@ -196,10 +200,10 @@ class ConsumerWork:
         self.group._checked_member().paused.add(taken.partition)
         if attempt.is_isolated:
             self._finish(bool)  # first, so that the mark counts no death that another record causes
-        if found.covers(taken.offset):
+        if found.kills and found.covers(offset):
             self._mark(taken, Mark(history.kills + 1, found.end))
-        elif history.kills or not self._marks.get(taken.partition, _NO_MARK)[1].covers(taken.offset):
-            self._mark(taken, Mark(history.kills + 1, taken.offset + WINDOW))
+        elif history.kills or not self._marks.get(taken.partition, _NO_MARK)[1].covers(offset):
+            self._mark(taken, Mark(history.kills + 1, offset + WINDOW))
         return attempt
 
     # Marks
@@ -268,7 +272,8 @@ class ConsumerWork:
         member = self.group._checked_member()
         if self._is_current(taken):
             member.settle(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
-            self._unmark(taken, is_finished=is_finished)
+            if self._has_suspects or not is_finished:
+                self._unmark(taken, is_finished=is_finished)
         member.paused.discard(taken.partition)
 
     def _wait(self, taken: _Taken, due_ms: int) -> None:
