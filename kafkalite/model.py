@@ -319,7 +319,7 @@ class CompactReport(NamedTuple):
         freed_bytes: The total size in bytes of the freed segments.
         problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
             that a continuous backup still needs. A purge is complete only if there are none.
-        expired: The number of records removed by retention.
+        expired: The number of records removed by retention or `delete_finished`.
         merged: The number of small batches that were merged into larger ones.
     """
 

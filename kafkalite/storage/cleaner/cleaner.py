@@ -60,7 +60,7 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
-from kafkalite.storage.cleaner.segment_space import free_segments, squeeze_segments
+from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, squeeze_segments
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
@@ -352,15 +352,18 @@ class Cleaner:
         """Run the steps that append to the journal."""
         changed_logs.update(engine)
         problems, old, superseded, merged = list[str](), 0, 0, 0
-        groups = self._groups()
+        groups, finished = self._groups(), 0
         for topic, due in _due_logs(engine):
             with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
                 if groups and topic.settings["delete_finished"]:
-                    old += raise_starts(engine, due, groups.finished(engine, topic, due))
+                    finished += raise_starts(engine, due, groups.finished(engine, topic, due))
                 starts, count = apply_retention(engine, topic, due)
                 old += count
                 if count:
                     self._removed.setdefault(topic.name, {}).update(starts)
+        if finished:
+            with contextlib.suppress(StoreFullError):
+                end_drained_segment(engine, force=force)
         if self._removed:
             self._sweep(engine, "offsets", WARNING_PERIOD_MS, self._warn)
         with self._isolated("unused groups and transactional ids are not removed", problems):
@@ -392,7 +395,7 @@ class Cleaner:
                     merged += merging.merge(engine, log_id, topic, force=True)[0]
         if progress is not None:
             progress(len(logs), len(logs))
-        return CompactReport(superseded, 0, tuple(problems), old, merged)
+        return CompactReport(superseded, 0, tuple(problems), old + finished, merged)
 
     @contextlib.contextmanager
     def _isolated(self, consequence: str, problems: list[str]) -> Iterator[None]:

@@ -34,13 +34,12 @@ from kafkalite.model import Progress
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
-from kafkalite.storage.commit import Copy, Relocation, Rewrite
+from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import frame, segment, upload_state
-from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 
@@ -81,7 +80,7 @@ class Purge:
             engine.committer.leadership.check()
         for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
             self._trim(index.LOG_KEY.unpack(key)[1], index.LOG_ROW.unpack(value)[0])
-        end = self._roll()
+        end = segment_space.roll(self._engine)
         with engine.reading, engine.snapshot() as transaction:
             count = index.log_end(transaction, DELAYED_LOG)[0] - index.log_bounds(transaction, DELAYED_LOG)[0]
             pending = sum(1 for _ in index.rows(transaction, index.STATE + bytes([DELAYED_LOG])))
@@ -113,18 +112,6 @@ class Purge:
             rest = compaction.with_records(envelope, native.pick(columns, range(first, envelope.count)))
             copy = Copy(log_id, rest, envelope.base_offset, envelope.leader_epoch, [row])
             engine.commit(Relocation([copy], frees=True), waits=False)
-
-    def _roll(self) -> int:
-        """Begin a new segment, with a record that changes nothing; return its number."""
-
-        def decide(snapshot: Snapshot) -> list[Append]:
-            next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
-            return [Append(CATALOG_LOG, catalog.batch_of([(("next_log",), next_log)]))]
-
-        self._engine.prepare_smallest()
-        end = segment.number_of(self._engine.commit(Rewrite(decide, rolls=True)).end)
-        self._engine.flush()
-        return end
 
     def _rewrite(self, log_ids: Collection[int]) -> None:
         for log_id in log_ids:

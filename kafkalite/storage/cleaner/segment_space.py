@@ -153,12 +153,42 @@ def squeeze_segments(engine: Engine) -> FreedSpace:
     return space._replace(freed=freed)
 
 
-def _end_segment(engine: Engine) -> None:
-    """Begin a new segment if the last one can be freed then, and is half full or too large for the room there is."""
+def roll(engine: Engine) -> int:
+    """Begin a segment of the smallest size, with a record that changes nothing; return its number."""
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
+        return [Append(CATALOG_LOG, catalog.batch_of([(("next_log",), next_log)]))]
+
+    engine.prepare_smallest()
+    end = segment.number_of(engine.commit(Rewrite(decide, rolls=True)).end)
+    engine.flush()
+    return end
+
+
+def _last_segment(engine: Engine) -> tuple[index.Positions, int]:
+    """Return where the journal ends, and the live bytes in its last segment."""
     changed_logs.update(engine)
     with engine.reading, engine.snapshot() as transaction:
         now = index.read_positions(transaction)
-        live = int.from_bytes(index.get(transaction, ledger.key_of(ledger.LIVE, segment.number_of(now.tail))) or b"")
+        live = index.get(transaction, ledger.key_of(ledger.LIVE, segment.number_of(now.tail)))
+        return now, int.from_bytes(live or b"")
+
+
+def end_drained_segment(engine: Engine, *, force: bool) -> None:
+    """Begin a new segment if almost nothing in the last one is live, so that an empty queue takes little space.
+
+    Without `force`, a segment that has only just begun stays: a busy queue would never reach large segments.
+    """
+    now, live = _last_segment(engine)
+    used = now.segment_size if force else segment.byte_of(now.tail)
+    if used > segment.FIRST_SIZE and live <= used * NEGLIGIBLE_RATIO:
+        roll(engine)
+
+
+def _end_segment(engine: Engine) -> None:
+    """Begin a new segment if the last one can be freed then, and is half full or too large for the room there is."""
+    now, live = _last_segment(engine)
     is_movable = live < min(now.segment_size // 2, _room_to_copy(engine))
     is_spent = segment.byte_of(now.tail) > now.segment_size // 2 or now.segment_size > 2 * engine.space.segment_limit()
     if is_movable and is_spent and not engine.is_following:

@@ -349,7 +349,8 @@ class World:
 
     def say(self, owner: str, offsets: list[int], acknowledge_type: AcknowledgeType) -> None:
         """Say it of offsets, those that the owner has no more included: just these are refused."""
-        delay = self.random.choice([0, 0, 300]) if acknowledge_type is AcknowledgeType.RELEASE else 0
+        may_wait = acknowledge_type in (AcknowledgeType.RELEASE, AcknowledgeType.RETURN)
+        delay = self.random.choice([0, 0, 300]) if may_wait else 0
         said = [Acknowledgement(offset, offset, acknowledge_type, delay) for offset in offsets]
         valid = {offset for offset in offsets if self.hands[owner].get(offset, 0) > self.now_ms}
         outputs = self.step(Acknowledge(owner, said))
