@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from kafkalite.common.operation import Expectation, Operation
+from kafkalite.common.operation import Cancellation, Expectation, Operation
 from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
@@ -140,6 +140,9 @@ class Commit(Operation):
 
     is_local_producer = True
     expectations: Sequence[Expectation] = ()
+    cancellations: Sequence[Cancellation] = ()
+    schedule_ids: Sequence[bytes] = ()
+    """For the caller alone: the ids that it returns, also those of records that were due at once."""
     member_offsets: MemberOffsets | None = None
     group_offsets: Sequence[GroupOffsets] = ()
     is_atomic = True
@@ -177,10 +180,10 @@ class Writer(Protocol):
         """Refuse records that are valid in a store, but that this backend cannot represent. Does not block."""
 
     def check_delay(self) -> None:
-        """Raise `UnsupportedError` if records cannot be scheduled. Does not block."""
+        """Raise `UnsupportedError` if records cannot be scheduled or canceled. Does not block."""
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
-        """Commit appends and their expectations, in order. Each commit gets its own outcome.
+        """Commit appends, expectations and cancellations, in order. Each commit gets its own outcome.
 
         Either all appends of a commit have due times, or none has. Only a transaction may mix them.
 

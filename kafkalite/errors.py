@@ -312,6 +312,12 @@ class OffsetConflictError(ConflictError):
         self.actual = actual
 
 
+class NotScheduledError(ConflictError):
+    """A transaction cancels a record that is not scheduled, or no longer; nothing was written."""
+
+    fix = "It was delivered or canceled first. Run the transaction without the cancellation, or pass missing_ok=True."
+
+
 class ProducerFencedError(ConflictError):
     """A newer producer with the same identity took over."""
 

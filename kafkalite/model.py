@@ -223,12 +223,24 @@ class RecordMetadata(NamedTuple):
         partition: The partition number.
         offset: The record's offset, or -1 if it is unknown, as with `acks=0` or a delay.
         timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
+        schedule_id: The id for `Topic.cancel`, or `None` if the record was sent without `delay` and `deliver_at`.
     """
 
     topic: str
     partition: int
     offset: int
     timestamp_ms: int
+    schedule_id: str | None = None
+
+
+class OffsetRanges(dict[int, range]):
+    """The offsets of committed records: a `dict` with a `range` for each partition. Scheduled records have none yet.
+
+    Attributes:
+        schedule_ids: The ids for `Topic.cancel`, in the order of the values. Empty without `delay` and `deliver_at`.
+    """
+
+    schedule_ids: Sequence[str] = ()
 
 
 class Record(NamedTuple, Generic[K_co, V_co]):
@@ -269,6 +281,7 @@ class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
         key: The deserialized key, or `None`.
         value: The deserialized value. A tombstone has `None`.
         headers: Pairs of name and value, in order. Names may repeat.
+        schedule_id: The id for `Topic.cancel`.
     """
 
     topic: str
@@ -278,6 +291,7 @@ class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
     key: K_co | None
     value: V_co
     headers: tuple[tuple[str, bytes | None], ...]
+    schedule_id: str
 
     @property
     def deliver_at(self) -> datetime:

@@ -22,7 +22,7 @@ from kafkalite.api import producer as sync
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
-from kafkalite.model import Headers, Raw, RecordMetadata
+from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
@@ -347,7 +347,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> dict[int, range]: ...
+    ) -> OffsetRanges: ...
     @overload
     async def send_many(
         self,
@@ -360,7 +360,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> dict[int, range]: ...
+    ) -> OffsetRanges: ...
     async def send_many(
         self,
         topic: Any,
@@ -372,7 +372,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> dict[int, range]:
+    ) -> OffsetRanges:
         """Send many records efficiently, and wait until they are committed: batch by batch, not atomically.
 
         Other tasks can run after every 1,000 records. If this raises or is canceled, records from earlier in the
@@ -409,7 +409,7 @@ class Producer:
         self._checked_loop()
         handle = handle_of(topic)
         streams = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
-        deliveries: list[Delivery[dict[int, range]]] = []
+        deliveries: list[Delivery[OffsetRanges]] = []
         while True:
             if not self._sync._has_memory():
                 await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
@@ -432,14 +432,15 @@ class Producer:
             await asyncio.sleep(0)
         return await self._ranges(deliveries)
 
-    async def _ranges(self, deliveries: list[Delivery[dict[int, range]]]) -> dict[int, range]:
+    async def _ranges(self, deliveries: list[Delivery[OffsetRanges]]) -> OffsetRanges:
         """Wait for all deliveries, and return their offsets by partition."""
         for delivery in deliveries:
             await self._wait_for_delivery(delivery)
         errors = [error for error in (delivery.exception() for delivery in deliveries) if error is not None]
         if errors:
             raise errors[0]
-        ranges: dict[int, range] = {}
+        ranges = OffsetRanges()
+        ranges.schedule_ids = tuple(one for delivery in deliveries for one in delivery.schedule_ids)
         for delivery in deliveries:
             for partition, found in delivery.result().items():
                 start = ranges[partition].start if partition in ranges else found.start

@@ -17,7 +17,7 @@ from kafkalite.backend import Commit
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, Until
+from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.threads import MAINTENANCE
 from kafkalite.system.loop.waiting import nothing_yet
@@ -122,7 +122,7 @@ class Topic(Generic[K, V]):
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The record's topic, partition, offset and timestamp.
+            The record's topic, partition, offset and timestamp; with a delay, also its `schedule_id` for `cancel`.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -154,7 +154,7 @@ class Topic(Generic[K, V]):
         expected_key_offset: int | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> dict[int, range]:
+    ) -> OffsetRanges:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
         Canceling the task does not withdraw the records.
@@ -173,7 +173,7 @@ class Topic(Generic[K, V]):
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The offsets of the new records, by partition. Scheduled records have no offsets yet.
+            The offsets of the new records, by partition. Scheduled records have none yet, but `schedule_ids`.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -209,7 +209,7 @@ class Topic(Generic[K, V]):
         none.
 
         Yields:
-            Each record with its due time.
+            Each record with its due time and its `schedule_id`.
 
         Raises:
             DeserializationError: A record does not match the topic's types.
@@ -222,6 +222,7 @@ class Topic(Generic[K, V]):
             after = rows[-1][0]
 
     scheduled_count = in_thread(sync.Topic.scheduled_count, MAINTENANCE)
+    cancel = in_thread(sync.Topic.cancel)
 
     # Reading
 

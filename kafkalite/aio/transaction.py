@@ -18,11 +18,12 @@ from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
-from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.system.loop.threads import settled
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 
 class Transaction:
@@ -35,6 +36,7 @@ class Transaction:
 
     Raises:
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
+        NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
         ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
         OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
@@ -229,7 +231,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     @overload
     async def send_many(
         self,
@@ -245,7 +247,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     async def send_many(
         self,
         topic: Any,
@@ -260,7 +262,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]:
+    ) -> Delivery[OffsetRanges]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
         If the task is canceled, the records may have been added; a cancellation that leaves the block aborts the
@@ -314,7 +316,27 @@ class Transaction:
             validate=validate,
         )
 
-    async def _add(self, add: Callable[..., Delivery[Any]], *given: Any, **more: Any) -> Delivery[Any]:
+    async def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
+        """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic.
+            schedule_id: The record's id. This transaction may have scheduled it.
+            missing_ok: Whether to commit even if the record was delivered or canceled first. By default, the commit
+                then raises `NotScheduledError`, and stores nothing.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            ConfigError: `schedule_id` is not a schedule id.
+            RecordTooLargeError: The transaction would exceed `max_commit_bytes`.
+            UnknownTopicError: The topic does not exist.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        handle = handle_of(topic)
+        self._check_open()
+        await self._add(self._sync.cancel, handle, schedule_id, missing_ok=missing_ok)
+
+    async def _add(self, add: Callable[..., T], *given: Any, **more: Any) -> T:
         """Add records to the synchronous transaction, which takes no lock."""
         # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
         if self._context.is_remote or not self._steps.is_idle:
@@ -378,6 +400,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was
                 stored.
+            NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
             FencedMemberError: The group member lost its partitions. Nothing was stored.
             ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have

@@ -25,7 +25,6 @@ from kafkalite.api.writing.delays import due_time
 from kafkalite.api.writing.delivery import (
     NOT_QUEUED,
     Delivery,
-    DueToken,
     PendingBatch,
     PendingGroup,
     delivery_of,
@@ -33,6 +32,7 @@ from kafkalite.api.writing.delivery import (
 )
 from kafkalite.common.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
 from kafkalite.common.recent import Recent
+from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
@@ -51,7 +51,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.model import Headers, Raw, RecordMetadata
+from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -282,10 +282,12 @@ class Producer:
             size += len(key) if key is not None else 0
         if key is None and target.buffer.topic.is_compacted:
             target.encoder.refuse_missing_key()
-        token, batches = next(tokens), target.open
-        if (delay is not None or deliver_at is not None) and (due_ms := due_time(delay, deliver_at, self._writer)):
-            token, batches = DueToken(due_ms), target.buffer.scheduled
-            timestamp_ms = due_ms if timestamp_ms is None else timestamp_ms
+        token: object = next(tokens)
+        batches = target.open
+        if delay is not None or deliver_at is not None:
+            token = new_id(due_ms := due_time(delay, deliver_at, self._writer) or 0)
+            if due_ms:
+                batches, timestamp_ms = target.buffer.scheduled, due_ms if timestamp_ms is None else timestamp_ms
         now = clock.wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
         pairs = header_tuple(headers) if headers else None
         if pairs or size > target.max_bytes or not now:
@@ -305,8 +307,8 @@ class Producer:
                         continue
                     batch = self._open(target.buffer, batches, chosen)
                 except UnknownTopicError:
-                    target = self._refresh_target(topic)
-                    batches = target.buffer.scheduled if type(token) is DueToken else target.open
+                    is_scheduled, target = batches is not target.open, self._refresh_target(topic)
+                    batches = target.buffer.scheduled if is_scheduled else target.open
                     continue
             if pairs:
                 batch.has_headers = True
@@ -435,7 +437,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     @overload
     def send_many(
         self,
@@ -448,7 +450,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     def send_many(
         self,
         topic: Any,
@@ -460,7 +462,7 @@ class Producer:
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> Delivery[dict[int, range]]:
+    ) -> Delivery[OffsetRanges]:
         """Send many records efficiently. They are committed batch by batch, not atomically.
 
         If this raises, records from earlier in the iterable may still be committed.
@@ -536,13 +538,13 @@ class Producer:
         with self._queue.lock:
             self._check_open()
             for number, part in encoder.by_partition(columns, partition):
-                earlier = (buffer.open if due_ms is None else buffer.scheduled).get(number)
+                earlier = (buffer.scheduled if due_ms else buffer.open).get(number)
                 if earlier is not None:
                     self._seal_locked(buffer, earlier)
                 for run in part.split(self._full_at):
                     batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, number, expires)
                     batch.seal(run)
-                    batch.schedule(due_ms)
+                    batch.is_scheduled = bool(due_ms)
                     batch.size = run.size
                     batch.is_done = not self._waits_for_acks
                     batches.append(batch)

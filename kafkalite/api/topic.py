@@ -16,16 +16,24 @@ from kafkalite.api.batches import Batches, RecordBatch, decode_records
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
-from kafkalite.api.writing.delays import due_time, scheduled_records
-from kafkalite.api.writing.delivery import NO_OFFSET
+from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
+from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, KeyRange, Reader, Source
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
+from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.config import ConfigMapping, TopicSettings
-from kafkalite.errors import ConfigError, OffsetOutOfRangeError, TopicSettingsError, UnsupportedError, missing_extra
+from kafkalite.errors import (
+    ConfigError,
+    NotScheduledError,
+    OffsetOutOfRangeError,
+    TopicSettingsError,
+    UnsupportedError,
+    missing_extra,
+)
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
+from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
@@ -170,7 +178,7 @@ class Topic(Generic[K, V]):
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The record's topic, partition, offset and timestamp.
+            The record's topic, partition, offset and timestamp; with a delay, also its `schedule_id` for `cancel`.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -208,11 +216,13 @@ class Topic(Generic[K, V]):
         if self._backend.is_remote:
             self._backend.topics.recent(state)
         due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
-        if timestamp_ms is None:
+        if due_ms and timestamp_ms is None:
             timestamp_ms = due_ms
         partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset)
         log_id = state.log_ids[partition]
-        commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, (due_ms,) if due_ms else ())),))
+        ids = () if due_ms is None else (new_id(due_ms),)
+        commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, ids if due_ms else ())),))
+        commit.schedule_ids = ids
         if expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(log_id, (key,), expected_key_offset),)
         return commit, partition
@@ -222,8 +232,9 @@ class Topic(Generic[K, V]):
         if commit.error is not None:
             raise commit.error
         append = commit.appends[0]
-        offset = NO_OFFSET if append.due_ms else commit.offsets[0]
-        return _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp))
+        offset = NO_OFFSET if append.schedule_ids else commit.offsets[0]
+        schedule_id = commit.schedule_ids[0].hex() if commit.schedule_ids else None
+        return _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp, schedule_id))
 
     def append_many(
         self,
@@ -237,7 +248,7 @@ class Topic(Generic[K, V]):
         expected_key_offset: int | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> dict[int, range]:
+    ) -> OffsetRanges:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
         Args:
@@ -254,7 +265,7 @@ class Topic(Generic[K, V]):
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
 
         Returns:
-            The offsets of the new records, by partition. Scheduled records have no offsets yet.
+            The offsets of the new records, by partition. Scheduled records have none yet, but `schedule_ids`.
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
@@ -294,13 +305,14 @@ class Topic(Generic[K, V]):
         state = self._state
         if self._backend.is_remote:
             self._backend.topics.recent(state)
-        appends = []
+        appends, schedule_ids = [], list[bytes]()
         expected, due_ms = expected_end_offset, due_time(delay, deliver_at, self._handle.writer)
-        for number, batch in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
-            due = () if due_ms is None else (due_ms,) * batch.count
-            appends.append(Append(state.log_ids[number], batch, state, expected, due))
-            expected = expected if expected is None or due else expected + batch.count
+        for number, batch, ids in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
+            appends.append(Append(state.log_ids[number], batch, state, expected, ids if due_ms else ()))
+            schedule_ids += ids
+            expected = expected if expected is None or due_ms else expected + batch.count
         commit = Commit(appends)
+        commit.schedule_ids = schedule_ids
         if not appends:
             commit.expectations = self._encoder.expectations_without_records(partition, expected, expected_key_offset)
             self._handle.writer.validate((), (), bool(commit.expectations))
@@ -308,14 +320,16 @@ class Topic(Generic[K, V]):
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
         return commit
 
-    def _ranges(self, commit: Commit) -> dict[int, range]:
+    def _ranges(self, commit: Commit) -> OffsetRanges:
         """Return the outcome of an `append_many`, or raise its error."""
         if commit.error is not None:
             raise commit.error
         log_ids = self._state.log_ids
-        ranges: dict[int, range] = {}
+        ranges = OffsetRanges()
+        if commit.schedule_ids:
+            ranges.schedule_ids = in_sent_order(commit.schedule_ids)
         for index, append in enumerate(commit.appends):
-            if append.due_ms:
+            if append.schedule_ids:
                 continue
             number, offsets = log_ids.index(append.log_id), commit.offsets_of(index)
             ranges[number] = range(ranges[number].start if number in ranges else offsets[0], offsets[-1] + 1)
@@ -328,7 +342,7 @@ class Topic(Generic[K, V]):
         none.
 
         Yields:
-            Each record with its due time.
+            Each record with its due time and its `schedule_id`.
 
         Raises:
             DeserializationError: A record does not match the topic's types.
@@ -351,6 +365,34 @@ class Topic(Generic[K, V]):
         """
         self._handle.check_open()
         return self._backend.topics.scheduled_count(self._state)
+
+    def cancel(self, schedule_id: str) -> bool:
+        """Remove a record from the schedule, and wait until that is committed.
+
+        A record is either canceled or delivered, never both. It can be canceled until it is in the topic, even after
+        its due time.
+
+        Args:
+            schedule_id: The record's id, from `append`, `send` or `scheduled`.
+
+        Returns:
+            `True` if this call canceled the record. `False` if the topic has no such record in its schedule: it was
+            delivered or canceled first, is not committed yet, or belongs to another topic.
+
+        Raises:
+            ConfigError: `schedule_id` is not a schedule id.
+            StoreBusyError: The store stayed locked for 60 seconds. Nothing was canceled.
+            StoreFailedError: The flush failed. The record may have been canceled.
+            OutcomeUnknownError: Over `kafka://`, no retry got a response. The record may have been canceled.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._handle.check_writable()
+        commit = Commit()
+        commit.cancellations = (cancellation(self._state, schedule_id, self._handle.writer),)
+        self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+        if commit.error is not None and not isinstance(commit.error, NotScheduledError):
+            raise commit.error
+        return commit.error is None
 
     # Reading
 

@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
 from kafkalite.api.topic import Topic, encoder_of
-from kafkalite.api.writing.delays import due_time
-from kafkalite.api.writing.delivery import ROW, Delivery, DueToken, PendingBatch, PendingGroup, delivery_of, tokens
+from kafkalite.api.writing.delays import cancellation, due_time
+from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
 from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_size, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
-from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.common.scheduled import SUFFIX, new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
@@ -47,7 +48,7 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.model import GroupMetadata, Headers, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -143,7 +144,7 @@ class _Batches:
             self._close(encoder.state, number)
             for run in part.split(self._full_at):
                 batch = self._new(encoder, number, log_ids, expected)
-                batch.schedule(due_ms)
+                batch.is_scheduled = bool(due_ms)
                 batch.columns = run
                 batch.count = len(run.values)
                 added.append(batch)
@@ -209,6 +210,7 @@ class Transaction:
 
     Raises:
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
+        NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
         ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
         OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
@@ -244,6 +246,7 @@ class Transaction:
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
         self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
         self._expectations: list[Expectation] = []
+        self._cancellations: list[Cancellation] = []
         self._views: dict[TopicState, TopicView] = {}
         """The topics that `get` was called for."""
         self._max_bytes = 0
@@ -447,12 +450,12 @@ class Transaction:
             if expected_key_offset is not None:
                 log_id = state.log_ids[partition]
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
-            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset, due_ms is not None)
-            token = next(tokens) if due_ms is None else DueToken(due_ms)
+            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset, bool(due_ms))
+            token = next(tokens) if due_ms is None else new_id(due_ms)
             batch.has_headers = batch.has_headers or bool(pairs)
             batch.rows += (raw, raw_key, stamp, pairs, token)
             self._batches.record_added(batch, size)
-            if state in self._views and due_ms is None:
+            if state in self._views and not due_ms:
                 self._views[state].write(partition, raw_key, (raw, stamp, pairs))
         return delivery_of(batch, token)
 
@@ -471,7 +474,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     @overload
     def send_many(
         self,
@@ -487,7 +490,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]: ...
+    ) -> Delivery[OffsetRanges]: ...
     def send_many(
         self,
         topic: Any,
@@ -502,7 +505,7 @@ class Transaction:
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[dict[int, range]]:
+    ) -> Delivery[OffsetRanges]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
         Args:
@@ -563,10 +566,35 @@ class Transaction:
                 log_id = encoder.state.log_ids[parts[0][0]]
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
             added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)
-            if encoder.state in self._views and due_ms is None:
+            if encoder.state in self._views and not due_ms:
                 for number, part in parts:
                     self._views[encoder.state].write_many(number, part)
             return delivery_of(PendingGroup(added))
+
+    def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
+        """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
+
+        Args:
+            topic: A topic handle, or the name of an existing topic.
+            schedule_id: The record's id. This transaction may have scheduled it.
+            missing_ok: Whether to commit even if the record was delivered or canceled first. By default, the commit
+                then raises `NotScheduledError`, and stores nothing.
+
+        Raises:
+            TransactionStateError: The transaction is not open.
+            ConfigError: `schedule_id` is not a schedule id.
+            RecordTooLargeError: The transaction would exceed `max_commit_bytes`.
+            UnknownTopicError: The topic does not exist.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._refuse_forked()
+        with self._lock:
+            state = self._encoder(topic).state
+            wanted = cancellation(state, schedule_id, self._writer, missing_ok=missing_ok)
+            size = RECORD_OVERHEAD + len(state.name) + len(state.topic_id) + SUFFIX.size
+            self._check_size(size + MAX_OVERHEAD)
+            self._batches.bytes += size
+            self._cancellations.append(wanted)
 
     def send_offsets(
         self,
@@ -652,6 +680,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was
                 stored.
+            NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
             FencedMemberError: The group member lost its partitions. Nothing was stored.
             ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
@@ -710,7 +739,9 @@ class Transaction:
             commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
             for view in self._views.values():
                 commit.expectations = [*commit.expectations, *view.expectations()]
-            if commit.appends or commit.expectations or commit.member_offsets or commit.group_offsets or self._has_id:
+            commit.cancellations = self._cancellations
+            has_offsets = commit.member_offsets or commit.group_offsets
+            if commit.appends or commit.expectations or commit.cancellations or has_offsets or self._has_id:
                 self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:

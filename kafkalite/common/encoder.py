@@ -13,6 +13,7 @@ from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
 from kafkalite.common.operation import NO_RECORD, Expectation
+from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
@@ -307,8 +308,8 @@ class TopicEncoder(Generic[K, V]):
         timestamps_ms: Iterable[int] | None,
         expected: int | None,
         due_ms: int | None = None,
-    ) -> list[tuple[int, SealedBatch]]:
-        """Return batches of at max_bytes about 1 MiB, with their partitions, in the order of the records."""
+    ) -> list[tuple[int, SealedBatch, Sequence[bytes]]]:
+        """Return batches of at most about 1 MiB, with their partitions and schedule ids, in the records' order."""
         if expected is not None:
             self.check_expected(expected, partition)
         if self._is_unused:
@@ -322,12 +323,12 @@ class TopicEncoder(Generic[K, V]):
             values = values if isinstance(values, list | tuple) else list(values)
             batch = self._plain_bytes(values)
             if batch is not None:
-                return [(partition, batch)]
+                return [(partition, batch, ())]
         columns = self.columns(values, keys, headers, timestamps_ms, due_ms)
         if not columns.values:
             return []
         return [
-            (number, self.seal(*some.sealable()))
+            (number, self.seal(*some.sealable()), some.schedule_ids)
             for number, part in self.by_partition(columns, partition)
             for some in part.split(BATCH_BYTES)
         ]
@@ -362,7 +363,7 @@ class TopicEncoder(Generic[K, V]):
     ) -> "RawColumns":
         """Serialize and check whole columns; raises the error of the first invalid record, counting from `first`.
 
-        The timestamp of a scheduled record defaults to its due time.
+        With `due_ms`, the records get schedule ids. Unless it is 0, their timestamp defaults to it.
         """
         given = values if isinstance(values, list | tuple) else list(values)
         count = len(given)
@@ -376,10 +377,11 @@ class TopicEncoder(Generic[K, V]):
             self.refuse_missing_key()
         pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]
         stamps = None if timestamps_ms is None else _column_of_length(timestamps_ms, count, "timestamps_ms")
-        if stamps is None and due_ms is not None and count:
+        if stamps is None and due_ms and count:
             stamps = [due_ms] * count
+        columns = RawColumns(raw, raw_keys, pairs, stamps, () if due_ms is None else [new_id(due_ms) for _ in raw])
         if not validate and (stamps is None or _are_int64(stamps)):
-            return RawColumns(raw, raw_keys, pairs, stamps)
+            return columns
         if (
             stamps is not None
             and count
@@ -387,7 +389,6 @@ class TopicEncoder(Generic[K, V]):
         ):
             for stamp in stamps:
                 check_timestamp(stamp)
-        columns = RawColumns(raw, raw_keys, pairs, stamps)
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size)
         return columns
@@ -415,7 +416,7 @@ class TopicEncoder(Generic[K, V]):
 class RawColumns:
     """Records as columns of bytes, not yet batched."""
 
-    __slots__ = ("_size", "headers", "keys", "stamps", "values")
+    __slots__ = ("_size", "headers", "keys", "schedule_ids", "stamps", "values")
 
     def __init__(
         self,
@@ -423,11 +424,13 @@ class RawColumns:
         keys: Sequence[bytes | None] | None = None,
         headers: Sequence[HeaderTuple] | None = None,
         stamps: Sequence[int] | None = None,
+        schedule_ids: Sequence[bytes] = (),
     ) -> None:
         self.values = values
         self.keys = keys
         self.headers = headers if headers and any(headers) else None
         self.stamps = stamps
+        self.schedule_ids = schedule_ids
         self._size = -1
 
     @property
@@ -462,6 +465,7 @@ class RawColumns:
             [self.keys[number] for number in chosen] if self.keys else None,
             [self.headers[number] for number in chosen] if self.headers else None,
             [self.stamps[number] for number in chosen] if self.stamps else None,
+            [self.schedule_ids[number] for number in chosen] if self.schedule_ids else (),
         )
 
     def split(self, batch_bytes: int) -> "list[RawColumns]":
@@ -480,6 +484,7 @@ class RawColumns:
             self.keys[start:end] if self.keys else None,
             self.headers[start:end] if self.headers else None,
             self.stamps[start:end] if self.stamps else None,
+            self.schedule_ids[start:end],
         )
 
     def sealable(

@@ -18,14 +18,22 @@ NO_RECORD: Final = -1
 class Append(NamedTuple):
     """One batch for one log. With `expected_end`, only if the log ends there.
 
-    With `due_ms`, a time for each record, it must pass through `delayed.schedule`.
+    With `schedule_ids`, one for each record (`common.scheduled`), it must pass through `delayed.schedule`.
     """
 
     log_id: int
     batch: SealedBatch
     topic: TopicState | None = None
     expected_end: int | None = None
-    due_ms: Sequence[int] = ()
+    schedule_ids: Sequence[bytes] = ()
+
+
+class Cancellation(NamedTuple):
+    """Removes a scheduled record. Unless `missing_ok`, that it is still scheduled is a precondition of the commit."""
+
+    topic: TopicState
+    schedule_id: bytes
+    missing_ok: bool = False
 
 
 class Operation:

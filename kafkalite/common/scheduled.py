@@ -1,5 +1,11 @@
-"""A scheduled record as a row: a key that ends with its due time, and the record. See `storage.delayed`."""
+"""A scheduled record as a row: a key that ends with its due time, and the record. See `storage.delayed`.
 
+A *schedule id* is the due time (6 bytes) and a unique number (10), in hexadecimal for users. The sender chooses it, so
+that a transaction can store the id of a record that it schedules. A process counts up from a random number: the ids of
+one due time are then adjacent in the index, in the order of their delivery. What is due at once has the time 0.
+"""
+
+import itertools
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -7,11 +13,16 @@ import msgpack
 
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.system import disk, lifecycle
 
 SUFFIX: Final = Struct(">QQ")
 """The end of a key: the due time, and a number that makes the key unique."""
 MAX_DUE_MS: Final = 253_402_300_799_999
 """The end of the year 9999."""
+ID_SIZE: Final = 16
+_NUMBER_BITS: Final = 80
+_ARRAY_WITH_ID: Final = b"\x96"
+"""How a value with six fields begins. Those of earlier releases lack the id."""
 Row = tuple[bytes, bytes]
 
 
@@ -26,7 +37,7 @@ class Scheduled(NamedTuple):
 
     @classmethod
     def decode(cls, value: bytes) -> "Scheduled":
-        return cls(*msgpack.unpackb(value, use_list=False))
+        return cls(*msgpack.unpackb(value, use_list=False)[:5])
 
     def partition_in(self, partitions: KeyPartitions) -> int:
         return partitions[self.key or b""] if self.partition is None else self.partition
@@ -34,3 +45,23 @@ class Scheduled(NamedTuple):
 
 def due_of(key: bytes) -> int:
     return int.from_bytes(key[-SUFFIX.size : -SUFFIX.size // 2])
+
+
+def id_of(key: bytes, value: bytes) -> bytes:
+    """Return the schedule id of a row. If the value has none, its number is the one in the key."""
+    return value[-ID_SIZE:] if value[:1] == _ARRAY_WITH_ID else key[-14:-8] + b"\0\0" + key[-8:]
+
+
+def due_of_id(schedule_id: bytes) -> int:
+    return int.from_bytes(schedule_id) >> _NUMBER_BITS
+
+
+def new_id(due_ms: int) -> bytes:
+    """Return a schedule id. Of two with the same due time, the later one is greater."""
+    if not _numbers:  # above the number of any key, and far from overflowing
+        _numbers.append(itertools.count(int.from_bytes(disk.random_bytes(10)) >> 2 | 1 << _NUMBER_BITS - 1))
+    return (due_ms << _NUMBER_BITS | next(_numbers[0])).to_bytes(ID_SIZE)
+
+
+_numbers: Final["list[itertools.count[int]]"] = []
+lifecycle.at_fork(in_child=_numbers.clear)

@@ -5,7 +5,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kafkalite.backend import Commit, GroupOffsets
-from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.operation import Append, Cancellation, Expectation
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.storage import delayed
@@ -38,8 +38,12 @@ class LocalWriter:
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         for commit in commits:
-            if commit.decide is None and (commit.expectations or (commit.appends and commit.appends[0].due_ms)):
-                commit.decide = partial(_if_expected, self._engine, commit.expectations, commit.appends)
+            if commit.decide is None and (
+                commit.expectations or commit.cancellations or (commit.appends and commit.appends[0].schedule_ids)
+            ):
+                commit.decide = partial(
+                    _if_expected, self._engine, commit.expectations, commit.appends, commit.cancellations
+                )
         self._engine.commit_all(commits, timeout)
 
     def claim(self, timeout: float) -> None:
@@ -67,8 +71,12 @@ class LocalWriter:
 
 
 def _if_expected(
-    engine: Engine, expectations: Sequence[Expectation], appends: Sequence[Append], snapshot: Snapshot
+    engine: Engine,
+    expectations: Sequence[Expectation],
+    appends: Sequence[Append],
+    canceled: Sequence[Cancellation],
+    snapshot: Snapshot,
 ) -> Sequence[Append]:
     for expectation in expectations:
         check_expectation(snapshot, expectation)
-    return delayed.schedule(engine, snapshot, appends, replicas=1)
+    return delayed.schedule(engine, snapshot, appends, canceled, replicas=1)

@@ -7,6 +7,7 @@ timestamps freely unless a limit was set on the topic.
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.common.scheduled import due_of_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import InvalidTimestampError, TopicSettingsError
@@ -19,7 +20,9 @@ AFTER: Final = "message_timestamp_after_max_ms"
 BEFORE: Final = "message_timestamp_before_max_ms"
 
 
-def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None, due_ms: Sequence[int] = ()) -> None:
+def check_native(
+    topic: TopicState, batch: SealedBatch, replicas: int | None, schedule_ids: Sequence[bytes] = ()
+) -> None:
     """Check a batch of one of kafkalite's own producers, in a store with this many replicas if that is known.
 
     The timestamps of scheduled records count from their due times. Raises `InvalidTimestampError`,
@@ -33,11 +36,10 @@ def check_native(topic: TopicState, batch: SealedBatch, replicas: int | None, du
     if batch.fields[1] & LOG_APPEND_TIME:
         return
     if AFTER in topic.overrides:
-        check_latest(topic, batch.max_timestamp, max(due_ms, default=0))
+        check_latest(topic, batch.max_timestamp, due_of_id(max(schedule_ids, default=b"")))
     if topic.settings[BEFORE] < INT64_MAX:
-        check_earliest(
-            topic, native.decode(envelope.header_of(batch), batch.payload).timestamps_ms, min(due_ms, default=0)
-        )
+        timestamps_ms = native.decode(envelope.header_of(batch), batch.payload).timestamps_ms
+        check_earliest(topic, timestamps_ms, due_of_id(min(schedule_ids, default=b"")))
 
 
 def check_latest(topic: TopicState, timestamp_ms: int, due_ms: int = 0) -> None:

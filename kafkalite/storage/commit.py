@@ -143,7 +143,7 @@ def _priority(operation: Operation) -> Priority:
     if is_freeing or not others:
         return Priority.FREEING
     has_records = any(
-        one.due_ms or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in others
+        one.schedule_ids or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in others
     )
     if has_records and operation.is_limited:
         return Priority.APPEND
@@ -503,8 +503,8 @@ class Committer:
         position, chain, durable, era = group.position, group.chain, group.durable, group.era
         flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
         placed: tuple[SealedBatch, int, int, int, int] | None = None
-        for log_id, batch, topic, expected_end, due_ms in operation.appends:
-            assert not due_ms or topic is None
+        for log_id, batch, topic, expected_end, schedule_ids in operation.appends:
+            assert not schedule_ids or topic is None
             left -= 1
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)

@@ -1,7 +1,7 @@
 """Delayed records: log 4, whose keys sort by due time within a queue.
 
     key                                                         value
-    "s", topic name, NUL, topic id (16), due (8), number (8)    a scheduled record (`Scheduled`), as a msgpack array
+    "s", topic name, NUL, topic id (16), due (8), number (8)    a msgpack array: `Scheduled`, and the schedule id
     "r", key of a share partition, due (8), first offset (8)    a retry (`local.share_groups.retries`)
 
 All but the last 16 bytes of a key name its queue. Times are milliseconds since the Unix epoch. The number is the offset
@@ -9,8 +9,9 @@ at which the record first entered this log, so records with the same due time ke
 internal log, the rows are in the index: they take no process memory, and the first row of a queue is the next one due.
 The values of scheduled records are read from the journal.
 
-`schedule` diverts appends into this log. `deliver` returns the commit that moves due records to their topic, and
-`delay_timer` decides when to make it.
+`schedule` diverts appends into this log, and removes canceled records. `deliver` returns the commit that moves due
+records to their topic, and `delay_timer` decides when to make it. Both remove a row under WRITE, and only if it exists,
+so a record is either canceled or delivered.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,11 +22,11 @@ from typing import Final
 import msgpack
 
 from kafkalite.common.encoder import RawColumns, TopicEncoder
-from kafkalite.common.operation import Append
-from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of
+from kafkalite.common.operation import Append, Cancellation
+from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of, due_of_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MIB
-from kafkalite.errors import CorruptRecordError, InvalidTimestampError
+from kafkalite.errors import CorruptRecordError, InvalidTimestampError, NotScheduledError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
@@ -114,19 +115,27 @@ def count(engine: Engine, topic: TopicState) -> int:
     return engine.read(lambda snapshot: secondary.total(snapshot.lmdb_transaction, key))
 
 
-def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], replicas: int | None) -> Sequence[Append]:
+def schedule(
+    engine: Engine,
+    snapshot: Snapshot,
+    appends: Sequence[Append],
+    canceled: Sequence[Cancellation],
+    replicas: int | None,
+) -> Sequence[Append]:
     """Return a commit's appends, with one to this log in place of each that has due times. Under WRITE.
 
     Preconditions and the topic's rules are checked now, as for any append. `replicas` is as in `check_native`.
+    The tombstones of canceled records come last, so a commit can cancel what it schedules.
     """
-    if not any(one.due_ms for one in appends):
+    if not canceled and not any(one.schedule_ids for one in appends):
         return appends
+    own: dict[bytes, bytes] = {}
     ends: dict[int, int] = {DELAYED_LOG: snapshot.log_end_offset(DELAYED_LOG)}
     result = []
     for append in appends:
-        log_id, batch, topic, expected, due_ms = append
+        log_id, batch, topic, expected, schedule_ids = append
         end = ends.setdefault(log_id, snapshot.log_end_offset(log_id))
-        if not due_ms or topic is None:
+        if not schedule_ids or topic is None:
             ends[log_id] += batch.count
             result.append(append)
             continue
@@ -134,16 +143,34 @@ def schedule(engine: Engine, snapshot: Snapshot, appends: Sequence[Append], repl
         if expected is not None and expected != end:
             raise conflict(topic, log_id, expected, end)
         if topic.has_append_rules:
-            append_rules.check_native(topic, batch, replicas, due_ms)
+            append_rules.check_native(topic, batch, replicas, schedule_ids)
         keys, values = zip(*_rows(topic, append, ends[DELAYED_LOG]), strict=True)
         ends[DELAYED_LOG] += batch.count
         entries = native.encode(values, keys=keys, base_timestamp=batch.max_timestamp)
-        result.append(Append(DELAYED_LOG, entries, due_ms=due_ms))
+        result.append(Append(DELAYED_LOG, entries, schedule_ids=schedule_ids))
+        if canceled:
+            own.update(zip([topic.topic_id + one for one in schedule_ids], keys, strict=True))
         first_ms = next_due(snapshot, queue_of(topic))
-        if first_ms is None or min(due_ms) < first_ms:
+        if first_ms is None or due_of_id(min(schedule_ids)) < first_ms:
             engine.wakeup.page.schedule_changes[0] += 1
             engine.wakeup.notify([log_id])  # a reader that wakes up notices the change, and sets its timer
-    return result
+    removed = {_canceled_key(snapshot, one, own) for one in canceled}
+    return result + appends_of([(key, None) for key in sorted(filter(None, removed))])
+
+
+def _canceled_key(snapshot: Snapshot, cancellation: Cancellation, own: dict[bytes, bytes]) -> bytes | None:
+    """Return the key of the record to cancel, if it is scheduled. `own` has the commit's, by topic id and id."""
+    topic, schedule_id, missing_ok = cancellation
+    snapshot.refresh(topic)
+    name = topic.topic_id + schedule_id
+    for number in secondary.keys(snapshot.lmdb_transaction, secondary.SCHEDULE_IDS + name):
+        return queue_of(topic) + due_of_id(schedule_id).to_bytes(8) + number
+    if name not in own and not missing_ok:
+        raise NotScheduledError(
+            f"topic {topic.name!r} has no scheduled record {schedule_id.hex()}, and nothing was committed: if it may "
+            "have been delivered or canceled already, pass missing_ok=True"
+        )
+    return own.get(name)
 
 
 def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
@@ -151,16 +178,17 @@ def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
     queue, partitions, pack = queue_of(topic), KeyPartitions(topic.partition_count), msgpack.Packer().pack
     _, stamps, keys, values, headers = opened(append.batch, 0)[1]
     retention_ms = inf if append.batch.fields[1] & LOG_APPEND_TIME else topic.retention_ms
-    for at, (due_ms, stamp, key, value, pairs) in enumerate(
-        zip(append.due_ms, stamps, keys, values, headers, strict=True), number
+    for at, (schedule_id, stamp, key, value, pairs) in enumerate(
+        zip(append.schedule_ids, stamps, keys, values, headers, strict=True), number
     ):
+        due_ms = due_of_id(schedule_id)
         if stamp >= 0 and due_ms - stamp > retention_ms:
             raise InvalidTimestampError(
                 f"a record with the timestamp {stamp} would be older than retention_ms={retention_ms} of topic "
                 f"{topic.name!r} when it is due, at {due_ms}: omit timestamp_ms=, or increase the retention"
             )
-        follows_key = key is not None and partitions[key] == partition
-        yield queue + SUFFIX.pack(due_ms, at), pack((None if follows_key else partition, stamp, key, value, pairs))
+        fixed = None if key is not None and partitions[key] == partition else partition
+        yield queue + SUFFIX.pack(due_ms, at), pack((fixed, stamp, key, value, pairs, schedule_id))
 
 
 def appends_of(records: Sequence[internal_logs.KeyedRecord]) -> list[Append]:

@@ -10,7 +10,7 @@
 A null value removes the row. `codec.internal_records` knows what the records of logs 1 to 3 mean; here a key is
 bytes.
 
-The row of a scheduled record has only the location of its value in the journal (`secondary.LOCATION`). No user's value
+The row of a scheduled record has only its id and the location of its value (`secondary.LOCATION`). No user's value
 may enter the index, because it could not be purged: LMDB keeps old bytes in free pages and within pages, and each
 process writes them again from its own buffers.
 """
@@ -20,6 +20,7 @@ from typing import Final
 
 import lmdb
 
+from kafkalite.common.scheduled import id_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.checksum import hash64
@@ -52,7 +53,8 @@ def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
     for number, (key, value) in enumerate(found) if log_id == DELAYED_LOG else ():
         if value is not None and key.startswith(SCHEDULED_ROWS):
             at = max(0, batch.find(value, at)) + len(value)  # these batches are never compressed
-            found[number] = key, LOCATION.pack(envelope.base_offset, at - len(value), len(value), hash64(value))
+            row = LOCATION.pack(envelope.base_offset, at - len(value), len(value), hash64(value), id_of(key, value))
+            found[number] = key, row
     return found
 
 
@@ -65,7 +67,7 @@ def records_of(
         if not key.startswith(SCHEDULED_ROWS):
             yield key[2:], value
             continue
-        offset, at, size, digest = LOCATION.unpack(value)
+        offset, at, size, digest, _ = LOCATION.unpack(value)
         if offset not in starts and (found := index.batch_at(transaction, DELAYED_LOG, offset)):
             starts[offset] = found.position + frame.HEADER_SIZE
         if offset not in starts or hash64(stored := journal.read(starts[offset] + at, size)) != digest:

@@ -6,8 +6,8 @@ batch share its outcome: they are committed together, or fail together.
 
 import itertools
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
 from kafkalite.backend import Commit
@@ -17,7 +17,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import log
-from kafkalite.model import Record, RecordMetadata
+from kafkalite.model import OffsetRanges, Record, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -40,7 +40,7 @@ class Pending(Protocol):
 
 @final
 class Delivery(Generic[T]):
-    """A future for the outcome of `send` (`RecordMetadata`) or `send_many` (`dict[int, range]`)."""
+    """A future for the outcome of `send` (`RecordMetadata`) or `send_many` (`OffsetRanges`)."""
 
     __slots__ = ("_pending", "_token")
 
@@ -51,6 +51,21 @@ class Delivery(Generic[T]):
 
     def __repr__(self) -> str:
         return f"<Delivery, {'done' if self._pending.is_done else 'pending'}>"
+
+    @property
+    def schedule_id(self) -> str | None:
+        """The id for `cancel` of a record from `send`, or `None` if it was sent without `delay` and `deliver_at`.
+
+        It is known at once, so a transaction can store it. Other calls can cancel the record once it is committed.
+        """
+        return _schedule_id(self._token)
+
+    @property
+    def schedule_ids(self) -> Sequence[str]:
+        """The same as `schedule_id` for the records of `send_many`, in their order. Empty if they have no delay."""
+        if isinstance(self._pending, PendingGroup):
+            return self._pending.schedule_ids
+        return () if self.schedule_id is None else (self.schedule_id,)
 
     def done(self) -> bool:
         """Check for the outcome without waiting.
@@ -143,13 +158,19 @@ def delivery_of(pending: Pending, token: Any = None) -> Delivery[Any]:
 
 
 tokens: Iterator[int] = itertools.count()
-"""Tokens, which mark records in their batches: numbers that are unique in this process. Take one with `next`."""
+"""Tokens, which mark records in their batches: numbers that are unique in this process. Take one with `next`.
+
+A record with a delay has its schedule id instead.
+"""
 
 
-class DueToken(int):
-    """The token of a scheduled record. Its value is the due time; like any token, it is compared by identity."""
+def _schedule_id(token: object) -> str | None:
+    return token.hex() if isinstance(token, bytes) else None
 
-    __slots__ = ()
+
+def in_sent_order(schedule_ids: Iterable[bytes]) -> Sequence[str]:
+    """Return the ids of one call's records, which were split by partition, as the user gets them."""
+    return tuple(map(bytes.hex, sorted(schedule_ids)))
 
 
 ROW: Final = 5
@@ -175,7 +196,7 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "due_ms", "error", "expires",
+        "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "error", "expires",
         "has_callbacks", "has_headers", "is_done", "is_scheduled", "is_sealed", "is_settled", "log_id", "offsets",
         "operation", "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
@@ -196,8 +217,6 @@ class PendingBatch:
         self.queued_size = NOT_QUEUED
         self.has_headers = False
         self.is_scheduled = False
-        self.due_ms: int | None = None
-        """The due time of records that were added as columns. Rows have theirs in their tokens."""
         self.append: Append | None = None
         self.operation: Commit | None = None
         self.is_sealed = False
@@ -228,17 +247,11 @@ class PendingBatch:
             self.columns = RawColumns(values, keys if has_keys else None, pairs, stamps)
         return self.columns
 
-    def schedule(self, due_ms: int | None) -> None:
-        """Set the due time of records that are added as columns, if they have one."""
-        self.is_scheduled, self.due_ms = due_ms is not None, due_ms
-
     def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected: int | None = None) -> Append:
         """Encode a sealed batch, and set `append`."""
-        due: Sequence[int] = ()
-        if self.is_scheduled:
-            due = (self.due_ms,) * self.count if self.due_ms else self.rows[ROW - 1 : self.count * ROW : ROW]
-        sealed = encoder.seal(*self.sealed_columns().sealable(), codec=codec)
-        self.append = Append(self.log_id, sealed, self.topic, expected, due)
+        columns = self.sealed_columns()
+        ids = columns.schedule_ids or self.rows[ROW - 1 : self.count * ROW : ROW] if self.is_scheduled else ()
+        self.append = Append(self.log_id, encoder.seal(*columns.sealable(), codec=codec), self.topic, expected, ids)
         return self.append
 
     def holds(self, token: object) -> bool:
@@ -265,7 +278,7 @@ class PendingBatch:
         timestamp = self.rows[index * ROW + 2]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
             timestamp = self.append.batch.max_timestamp
-        return RecordMetadata(self.topic.name, self.partition, offset, timestamp)
+        return RecordMetadata(self.topic.name, self.partition, offset, timestamp, _schedule_id(token))
 
     def settle(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
         """Set the outcome, and run the functions that wait for it."""
@@ -331,6 +344,10 @@ class PendingGroup:
     def __init__(self, batches: Sequence[PendingBatch]) -> None:
         self._batches = batches
 
+    @cached_property
+    def schedule_ids(self) -> Sequence[str]:
+        return in_sent_order(one for batch in self._batches if batch.columns for one in batch.columns.schedule_ids)
+
     @property
     def is_done(self) -> bool:
         return all(batch.is_done for batch in self._batches)
@@ -346,9 +363,10 @@ class PendingGroup:
             batch.mark_reported()
         return failed[0].error if failed else None
 
-    def outcome_of(self, _token: None) -> dict[int, range]:
+    def outcome_of(self, _token: None) -> OffsetRanges:
         """Return the offsets from the first record to the last, by partition."""
-        ranges: dict[int, range] = {}
+        ranges = OffsetRanges()
+        ranges.schedule_ids = self.schedule_ids
         for batch in self._batches:
             if not batch.offsets:  # acks=0: the offset is not known
                 continue

@@ -72,7 +72,7 @@ class TransactionCommit:
             member, offsets, _ = commit.member_offsets
             assert isinstance(member, LocalMember)
             records += member.offset_records(snapshot, offsets)
-        found = list(delayed.schedule(self._engine, snapshot, self._appends, replicas=1))
+        found = list(delayed.schedule(self._engine, snapshot, self._appends, commit.cancellations, replicas=1))
         if records:
             found.append(Append(OFFSETS_LOG, internal_logs.batch_of(records)))
         if self._id_claim is not None:

@@ -14,21 +14,34 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
 
-from kafkalite.formats.codec.fields import Boolean, Bytes, Int8, Int16, Int32, Int64, Records, String, Struct, Uuid
+from kafkalite.formats.codec.fields import (
+    Boolean,
+    Bytes,
+    Int8,
+    Int16,
+    Int32,
+    Int64,
+    Records,
+    String,
+    Struct,
+    Uuid,
+    field,
+)
 from kafkalite.protocol.api import Api
 from kafkalite.protocol.extension import FIRST_KEY, ErrorDetails
 
 MAX_COMMITS: Final = 256
 """Commits of one request."""
 MAX_ITEMS: Final = 1 << 17
-"""Commits, batches, expectations, groups and offsets of one request."""
+"""Commits, batches, expectations, cancellations, groups and offsets of one request."""
 NO_OFFSET: Final = -1
 
 
 class CommitBatch(Struct):
     """A native batch for a log. The log id and the partition count are those with which its keys were routed.
 
-    If the records are scheduled, `due_ms` has each one's due time, as a big-endian u64.
+    If the records are scheduled, `schedule_ids` has each one's id (`common.scheduled`). Version 0 has each one's due
+    time instead, as a big-endian u64, and the server chooses the ids.
     """
 
     name: String
@@ -37,7 +50,17 @@ class CommitBatch(Struct):
     partition_count: Int32
     expected_end_offset: Int64 = NO_OFFSET
     records: Records
-    due_ms: Bytes = b""
+    due_ms: Bytes = field("0", default=b"")
+    schedule_ids: Bytes = field("1+", default=b"")
+
+
+class CommitCancellation(Struct):
+    """A scheduled record to remove. Unless `missing_ok`, the commit is refused if it is not scheduled."""
+
+    name: String
+    topic_id: Uuid
+    schedule_id: Uuid
+    missing_ok: Boolean = False
 
 
 class KeyExpectation(Struct):
@@ -94,6 +117,7 @@ class CommitData(Struct):
     expectations: Sequence[KeyExpectation] = ()
     groups: Sequence[CommitGroup] = ()
     claim: TransactionalClaim | None = None
+    cancellations: Sequence[CommitCancellation] = field("1+", default=())
 
 
 class CommitRequest(Struct):
@@ -134,4 +158,4 @@ class CommitResponse(Struct):
     results: Sequence[CommitResult] = ()
 
 
-COMMIT = Api(FIRST_KEY, CommitRequest, CommitResponse, first=0, last=0, flexible=0)
+COMMIT = Api(FIRST_KEY, CommitRequest, CommitResponse, first=0, last=1, flexible=0)

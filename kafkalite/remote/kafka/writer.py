@@ -276,7 +276,7 @@ class KafkaWriter:
                 )
 
     def check_delay(self) -> None:
-        raise unsupported("delay= or deliver_at=", "keep the topic in a kafkalite store or server")
+        raise unsupported("cancel(), delay= or deliver_at=", "keep the topic in a kafkalite store or server")
 
     def close(self) -> None:
         self._client = None

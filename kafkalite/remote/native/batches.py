@@ -4,7 +4,6 @@ The server also limits what compressed batches expand to, and a topic's limit ma
 is refused as too large is sent once more, with the current settings, and uncompressed as far as a request has room.
 """
 
-import struct
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -30,16 +29,15 @@ def batches_of(appends: Sequence[Append], room: int = 0) -> tuple[list[CommitBat
 
 
 def _parts(append: Append, *, decompress: bool) -> Iterator[CommitBatch]:
-    log_id, batch, topic, expected, due_ms = append
+    log_id, batch, topic, expected, schedule_ids = append
     assert topic is not None, "a client appends only to topics"
     if expected is not None and not 0 <= expected <= MAX_OFFSET:
         expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
     start = 0
     for part in split_to_fit(batch, topic.max_record_bytes, decompress=decompress):
-        times = due_ms[start : start + part.count]
         yield CommitBatch(
             name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,
             expected_end_offset=NO_OFFSET if expected is None or start else expected, records=envelope.to_bytes(part),
-            due_ms=struct.pack(f">{len(times)}Q", *times),
+            schedule_ids=b"".join(schedule_ids[start : start + part.count]),
         )  # fmt: skip
         start += part.count

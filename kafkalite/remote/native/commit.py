@@ -40,6 +40,7 @@ from kafkalite.protocol.apis.commit import (
     COMMIT,
     MAX_COMMITS,
     MAX_ITEMS,
+    CommitCancellation,
     CommitData,
     CommitGroup,
     CommitOffset,
@@ -71,9 +72,11 @@ class _InFlightCommit:
         self.data = data
         self.places = places
         """The batches of each of the commit's appends."""
-        self.size = sum(map(len, encode(data, 0, is_flexible=True)))
+        self.size = sum(map(len, encode(data, COMMIT.last, is_flexible=True)))
         offsets = sum(len(group.offsets) for group in data.groups)
-        self.items = 1 + len(data.batches) + len(data.expectations) + len(data.groups) + offsets
+        self.items = (
+            1 + len(data.batches) + len(data.expectations) + len(data.cancellations) + len(data.groups) + offsets
+        )
         self.leader_epoch = -1
         """The latest leader that may have stored it. An earlier one cannot know the outcome."""
         self.pid = disk.process_id()
@@ -219,7 +222,7 @@ class CommitWriter:
             for _, flight in chosen:  # in doubt until the response says otherwise
                 flight.data.attempt += 1
                 flight.leader_epoch = link.leader.epoch
-            response = link.call(COMMIT, request, deadline)
+            response = link.call(COMMIT, request, deadline, COMMIT.last)
             if response.failure is not None:
                 for _, flight in chosen:
                     flight.data.attempt -= 1
@@ -252,9 +255,9 @@ class CommitWriter:
                 continue
             if flight.size > limit or flight.items > MAX_ITEMS:
                 self._fail(commit, flight, RecordTooLargeError(
-                    f"a commit of {flight.size} bytes, with {flight.items} batches, offsets and keys read, exceeds the "
-                    f"server's socket_request_max_bytes={leader.max_request_bytes} or its limit of {MAX_ITEMS} items: "
-                    "split it"
+                    f"a commit of {flight.size} bytes, with {flight.items} batches, offsets, cancellations and keys "
+                    f"read, exceeds the server's socket_request_max_bytes={leader.max_request_bytes} or its limit of "
+                    f"{MAX_ITEMS} items: split it"
                 ))  # fmt: skip
                 continue
             if size and (size + flight.size > min(limit, TARGET_REQUEST_BYTES) or items + flight.items > MAX_ITEMS):
@@ -276,6 +279,10 @@ class CommitWriter:
             )
             for topic, log_id, key, offset, partition_count in commit.expectations
         ]  # fmt: skip
+        cancellations = [
+            CommitCancellation(name=topic.name, topic_id=topic.topic_id, schedule_id=schedule_id, missing_ok=missing_ok)
+            for topic, schedule_id, missing_ok in commit.cancellations
+        ]
         batches, places = batches_of(commit.appends, room)
         try:
             producer_id, epoch = self._free.setdefault(disk.process_id(), []).pop()
@@ -283,7 +290,7 @@ class CommitWriter:
             producer_id, epoch = new_producer_id(), 0
         data = CommitData(
             producer_id=producer_id, producer_epoch=epoch, batches=batches,
-            expectations=expectations, groups=groups, claim=claim,
+            expectations=expectations, groups=groups, claim=claim, cancellations=cancellations,
         )  # fmt: skip
         flight = self._flights[commit] = _InFlightCommit(data, places)
         return flight

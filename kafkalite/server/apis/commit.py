@@ -1,17 +1,17 @@
-"""Commit, version 0: authorize and validate each commit, then queue it (`server.logs.commits`).
+"""Commit, versions 0 and 1: authorize and validate each commit, then queue it (`server.logs.commits`).
 
-Batches need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit. An expectation
-needs READ on its topic, because a conflict reveals whether a key exists.
+Batches and cancellations need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit.
+An expectation needs READ on its topic, because a conflict reveals whether a key exists.
 """
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 
 from kafkalite.common.encoder import missing_key, too_large
 from kafkalite.common.offsets import check_offset_values
-from kafkalite.common.operation import Append, Expectation
-from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX
+from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id, new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
@@ -108,7 +108,8 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
 def _is_read_only(pending: PendingCommit) -> bool:
     """Return whether a commit's outcome rests on this leader's state alone, which a newer leader may have changed."""
     data = pending.data
-    return pending.status == Status.REFUSED or data.validate_only or not (data.batches or data.groups or data.claim)
+    writes = data.batches or data.groups or data.claim or (data.cancellations and not pending.is_empty)
+    return pending.status == Status.REFUSED or data.validate_only or not writes
 
 
 def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
@@ -169,6 +170,10 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
         Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset, one.partition_count)
         for one in data.expectations
     ]
+    pending.cancellations = [
+        Cancellation(find(one.name, one.topic_id, "WRITE"), one.schedule_id, one.missing_ok)
+        for one in data.cancellations
+    ]
     for group in data.groups:
         call.check("GROUP", group.group_id)
         check_group_id(group.group_id)
@@ -181,8 +186,10 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     if data.claim is not None:
         call.check("TRANSACTIONAL_ID", data.claim.transactional_id)
         check_transactional_id(data.claim.transactional_id)
-        if data.claim.producer_id < 0 and (data.batches or data.groups):
-            raise InvalidRequestError("a commit that claims a transactional id cannot have batches or offsets")
+        if data.claim.producer_id < 0 and (data.batches or data.groups or data.cancellations):
+            raise InvalidRequestError(
+                "a commit that claims a transactional id cannot have batches, offsets or cancellations"
+            )
         if data.claim.producer_epoch < 0 <= data.claim.producer_id:
             raise InvalidRequestError("the epoch of a claim must not be negative")
     if min(data.producer_id, data.producer_epoch, data.attempt) < 0:
@@ -191,7 +198,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
         if not topic.has_log(log_id):
             raise UnknownPartitionError(f"topic {topic.name!r} has no log {log_id}: get it again with store.topic()")
     pending.targets = [
-        Target(topic, DELAYED_LOG if one.due_ms else one.log_id, envelope.parse(one.records).count)
+        Target(topic, DELAYED_LOG if one.schedule_ids or one.due_ms else one.log_id, envelope.parse(one.records).count)
         for topic, one in zip(topics, data.batches, strict=True)
     ]
 
@@ -210,10 +217,12 @@ def _checked(
             raise missing_key(topic)
         append, row_bytes = _append(batch, topic, checked, now_ms)
         if topic.has_append_rules:
-            append_rules.check_native(topic, append.batch, len(call.brokers.addresses), append.due_ms)
+            append_rules.check_native(topic, append.batch, len(call.brokers.addresses), append.schedule_ids)
             check_replicas(topic, len(call.brokers.in_sync))
     except _VALIDATION_ERRORS:
-        sources = [] if batch.due_ms else [source for one in pending.offsets for source in one.topics]
+        sources = (
+            [] if batch.schedule_ids or batch.due_ms else [source for one in pending.offsets for source in one.topics]
+        )
         if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
             raise
         header = letter.envelope._replace(base_timestamp=now_ms)
@@ -241,18 +250,22 @@ def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         attributes, max_timestamp = attributes | LOG_APPEND_TIME, now_ms
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
-    due_ms = _due_times(batch, header.count)
+    ids = _schedule_ids(batch, header.count)
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
-    row_bytes = size + header.count * (len(queue_of(topic)) + SUFFIX.size) if due_ms else 0
-    return Append(batch.log_id, sealed, topic, expected, due_ms), row_bytes
+    row_bytes = size + header.count * (len(queue_of(topic)) + SUFFIX.size + ID_SIZE) if ids else 0
+    return Append(batch.log_id, sealed, topic, expected, ids), row_bytes
 
 
-def _due_times(batch: CommitBatch, count: int) -> tuple[int, ...]:
-    if not batch.due_ms:
+def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
+    if not batch.schedule_ids and not batch.due_ms:
         return ()
-    if len(batch.due_ms) != 8 * count or max(times := struct.unpack(f">{count}Q", batch.due_ms)) > MAX_DUE_MS:
-        raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
-    return times
+    if len(batch.schedule_ids) == ID_SIZE * count:
+        ids = [one for (one,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
+        if due_of_id(max(ids)) <= MAX_DUE_MS:
+            return ids
+    elif len(batch.due_ms) == 8 * count and max(times := struct.unpack(f">{count}Q", batch.due_ms)) <= MAX_DUE_MS:
+        return [new_id(one) for one in times]
+    raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
 
 
 def _result(pending: PendingCommit, call: Call) -> CommitResult:
@@ -279,7 +292,7 @@ def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
 ENDPOINT = Endpoint(
     COMMIT,
     commit,
-    versions=(0, 0),
+    versions=(0, 1),
     permissions={"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
     limits=Limits(READS, max_items=MAX_ITEMS, max_bytes=None),
     quota=PRODUCER,

@@ -15,7 +15,7 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Expectation, Operation, new_producer_id
+from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Cancellation, Expectation, Operation, new_producer_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     FencedMemberError,
@@ -41,7 +41,7 @@ from kafkalite.protocol.apis.commit import CommitData, CommitGroup, Status, Tran
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.internal_logs import OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
+from kafkalite.storage.internal_logs import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -76,6 +76,7 @@ class PendingCommit:
         self.targets: Sequence[Target] = ()
         self.appends: Sequence[Append] = ()
         self.expectations: Sequence[Expectation] = ()
+        self.cancellations: Sequence[Cancellation] = ()
         self.offsets: Sequence[Offsets] = ()
         self.refusal: KafkaliteError | None = None
         self.status = Status.NOT_TRIED
@@ -83,6 +84,8 @@ class PendingCommit:
         self.base_offsets: Sequence[int] = ()
         self.claim: TransactionalClaim | None = None
         self.is_repeat = False
+        self.is_empty = False
+        """Whether it succeeded without anything to write."""
         self.added_bytes = 0
         """What its scheduled records take in the store. They count against the quota, in addition to the request."""
         self._is_absent = not data.attempt
@@ -91,10 +94,13 @@ class PendingCommit:
     def operation(self) -> Operation:
         """Return the engine's operation. Plain appends need no `decide`, so they share an index transaction."""
         data = self.data
-        is_plain = not (data.attempt or data.claim or self.refusal or self.expectations or self.offsets)
-        if is_plain and len({one.log_id for one in self.appends if not one.due_ms}) == len(self.appends):
+        is_plain = not (
+            data.attempt or data.claim or self.refusal or self.expectations or self.offsets or self.cancellations
+        )
+        if is_plain and len({one.log_id for one in self.appends if not one.schedule_ids}) == len(self.appends):
             return Operation(self._stamped(self.appends))
-        may_be_letter = self.offsets and sum(one.size for one in self.targets) == 1  # `max_message_bytes` bounds it
+        # `max_message_bytes` bounds a dead letter.
+        may_be_letter = self.offsets and not self.cancellations and sum(one.size for one in self.targets) == 1
         return (InternalWrite if may_be_letter else Operation)(decide=self._decide)
 
     def settle(self, operation: Operation, failure: KafkaliteError | None) -> None:
@@ -110,7 +116,7 @@ class PendingCommit:
         else:
             self.status = Status.STORED
             if not self.is_repeat:
-                self.base_offsets = operation.offsets[: len(self.appends)]
+                self.base_offsets, self.is_empty = operation.offsets[: len(self.appends)], not operation.appends
 
     def validate(self, snapshot: Snapshot) -> list[Append]:
         """Check the preconditions and the fencing, and return the records for the internal logs."""
@@ -146,7 +152,7 @@ class PendingCommit:
         if self.is_repeat:
             return []
         internal_appends = self.validate(snapshot)
-        appends = delayed.schedule(self._engine, snapshot, self.appends, replicas=None)
+        appends = delayed.schedule(self._engine, snapshot, self.appends, self.cancellations, replicas=None)
         return self._stamped(appends) + internal_appends if appends else self._stamped(internal_appends)
 
     def _stamped(self, appends: Sequence[Append]) -> list[Append]:
@@ -163,7 +169,7 @@ class PendingCommit:
 
     def _find_receipt(self, snapshot: Snapshot) -> bool:
         """Return whether an earlier attempt was stored, and if so, set `base_offsets`."""
-        log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG}
+        log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG, DELAYED_LOG}
         states = {log_id: snapshot.producer(log_id, self.receipt_id) for log_id in log_ids}
         ends = {
             key: base_offset

@@ -14,6 +14,7 @@ that is not zero. Most are counted once, and only their keys matter.
     GROUPS_BY_TOPIC     topic name, NUL, group id             1 for each committed offset
     SHARE_GROUPS        topic id, group id                    1 for each partition with state, and for an assignment
     SCHEDULED_COUNT     queue                                 1 for each scheduled record
+    SCHEDULE_IDS        topic id, schedule id, number (8)     the number is the end of the scheduled record's key
     QUEUES_BY_DUE       first due time (8), queue             the time is 0 if the queue's topic was deleted
     STATE_BYTES                                               the size of each row's record, in logs 1 to 4 (`space`)
 
@@ -29,7 +30,7 @@ from typing import Any, Final
 import lmdb
 import msgpack
 
-from kafkalite.common.scheduled import SUFFIX
+from kafkalite.common.scheduled import ID_SIZE, SUFFIX
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import SECONDARY, STATE, TOPICS, Index
 
@@ -43,6 +44,7 @@ OPEN_TRANSACTIONS: Final = SECONDARY + b"t"
 GROUPS_BY_TOPIC: Final = SECONDARY + b"o"
 SHARE_GROUPS: Final = SECONDARY + b"s"
 SCHEDULED_COUNT: Final = SECONDARY + b"c"
+SCHEDULE_IDS: Final = SECONDARY + b"r"
 QUEUES_BY_DUE: Final = SECONDARY + b"d"
 STATE_BYTES: Final = SECONDARY + b"b"
 
@@ -56,13 +58,14 @@ _SHARE_ASSIGNMENTS: Final = STATE + b"\x01\x00\x0f"
 _TRANSACTIONS: Final = STATE + b"\x02\x00\x00"
 _SHARE_STATES: Final = STATE + b"\x03\x00\x00"
 SCHEDULED_ROWS: Final = STATE + b"\x04s"
-LOCATION: Final = Struct(">QIIQ")
-"""The value of these rows: the base offset of a batch, and the first byte, size and XXH3 of a value in it."""
+LOCATION: Final = Struct(f">QIIQ{ID_SIZE}s")
+"""The value of these rows: a batch's base offset; the first byte, size and XXH3 of a value in it; its schedule id."""
 _SOURCES: Final = (TOPICS, GROUP_SETTINGS, _OFFSETS, _SHARE_ASSIGNMENTS, _TRANSACTIONS, _SHARE_STATES, SCHEDULED_ROWS)
 _BY_VALUE: Final = (TOPICS, _SHARE_ASSIGNMENTS, _TRANSACTIONS)
 """The rows whose contribution depends on their value."""
 _STATUS_BYTE: Final = slice(16, 17)
 _ONGOING: Final = b"\x01"
+_ONE: Final = (1).to_bytes(8)
 
 _Amounts = dict[bytes, int]
 
@@ -97,6 +100,10 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
         if key.startswith(SCHEDULED_ROWS):  # they come by the thousand
             touch(queue := key[2 : -SUFFIX.size])
             old: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
+            if old is not None:
+                transaction.delete(_id_row(key, old))
+            if value is not None:
+                transaction.put(_id_row(key, value), _ONE)
             queues[queue] += (value is not None) - (old is not None)
             state_bytes += state_size(key, value) - state_size(key, old)
             continue
@@ -117,6 +124,11 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
         _count(amounts, [(SCHEDULED_COUNT + queue, added), *_first_due(transaction, queue)], 1)
     if amounts or state_bytes:
         _add(transaction, amounts | {STATE_BYTES: state_bytes})
+
+
+def _id_row(key: bytes, location: bytes) -> bytes:
+    """Return the row of a scheduled record in `SCHEDULE_IDS`."""
+    return SCHEDULE_IDS + key[-SUFFIX.size - TOPIC_ID_SIZE : -SUFFIX.size] + location[-ID_SIZE:] + key[-8:]
 
 
 def state_size(key: bytes, value: bytes | None) -> int:
@@ -170,6 +182,7 @@ def _contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield the secondary rows that a primary row counts toward, with the amounts."""
     if key.startswith(SCHEDULED_ROWS):
         yield SCHEDULED_COUNT + key[2 : -SUFFIX.size], 1
+        yield _id_row(key, value), 1
     elif key.startswith(TOPICS):
         name, topic = key[1:], msgpack.unpackb(value)
         yield TOPIC_COUNT, 1
