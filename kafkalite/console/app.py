@@ -64,6 +64,7 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
     ]  # fmt: skip
     writes: list[Operation] = [
         topics.create_topic, topics.alter_topic, topics.add_partitions, topics.delete_topic, topics.clean,
+        topics.cancel_scheduled,
         records.append, records.resend, groups.reset_offsets, groups.delete_group, persistent.drop_query,
     ]  # fmt: skip
     routes = [

@@ -85,8 +85,13 @@ class TopicOperations:
             key, value = decoder.decode(topic, one.key, one.value)
             parts = {"key": render(key, "auto", MAX_PREVIEW_CHARACTERS)}
             parts["value"] = render(value, "auto", MAX_PREVIEW_CHARACTERS)
-            rows.append({"due": one.deliver_at_ms, "partition": one.partition} | parts)
+            rows.append({"id": one.schedule_id, "due": one.deliver_at_ms, "partition": one.partition} | parts)
         return {"rows": rows, "total": len(rows) if len(rows) < MAX_SCHEDULED else handle.scheduled_count()}
+
+    def cancel_scheduled(self, topic: str, schedule_id: str) -> None:
+        """Cancel a scheduled record."""
+        if not open_topic(self._store, topic).cancel(schedule_id):
+            raise ValueError("the record is no longer scheduled: it was delivered or canceled in the meantime")
 
     def create_topic(self, topic: str, partitions: int, settings: dict[str, str]) -> None:
         """Create a topic that does not exist yet."""

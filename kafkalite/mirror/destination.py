@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import Any, Final
 
-from kafkalite import Delivery, Store, Topic, Transaction
+from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -82,9 +82,7 @@ class Destination:
             return True
         return False
 
-    def send(
-        self, transaction: Transaction, partition: int, part: PartitionRecords
-    ) -> list[Delivery[dict[int, range]]]:
+    def send(self, transaction: Transaction, partition: int, part: PartitionRecords) -> list[Delivery[OffsetRanges]]:
         """Add records to a transaction."""
         timestamps_ms = self._timestamps(part.timestamps_ms)
         return [

@@ -155,6 +155,11 @@ def _delete_topic(store: Store) -> Callable[[], object]:
     return partial(store.delete_topic, name)
 
 
+def _cancel(store: Store) -> Callable[[], object]:
+    mails = store.topic("mails")
+    return partial(mails.cancel, str(mails.append(b"later", delay=2 * A_YEAR).schedule_id))
+
+
 def _with_group(run: Callable[[Store, str, str], None], operation: Callable[[Store, str], object]) -> Operation:
     def prepared(store: Store) -> Callable[[], object]:
         run(store, _new_topic(store), group_id := unique("finished"))
@@ -178,6 +183,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "append": _on("events", lambda topic: topic.append(b"value", key=b"appended")),
     "send": _plain(_send),
     "schedule a record": _on("mails", lambda topic: topic.append(b"later", delay=2 * A_YEAR)),
+    "cancel a record": _cancel,
     "count scheduled records": _on("mails", lambda topic: topic.scheduled_count()),
     "look up a key": _on("events", lambda topic: topic.get(b"key")),
     "read a key": _on("events", lambda topic: list(topic.read(key=b"key"))),

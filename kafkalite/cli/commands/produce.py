@@ -151,6 +151,7 @@ class _Sender:
         self.sent = 0
         self.bytes = 0
         self.failed = 0
+        self._last: kafkalite.Delivery[Any] | None = None
 
     def send_all(self, name: str, end: bytes) -> None:
         """Send every line of a file."""
@@ -180,7 +181,7 @@ class _Sender:
         value, key = record.value, common.key if record.key is None else record.key
         if self._nulls:
             value, key = value or None, key or None
-        self._producer.send(
+        self._last = self._producer.send(
             record.topic or self._topic,
             value,
             key=key,
@@ -195,6 +196,8 @@ class _Sender:
         rate = output.count(round(self.sent / max(seconds, 1e-9)))
         text = f"{output.plural(self.sent, 'record')} ({output.size(self.bytes)}) to {self._topic}"
         text += f" in {output.format_duration(seconds)}, {rate} records/s"
+        if self.sent == 1 and self._last is not None and self._last.schedule_id:
+            text += f"; schedule id {self._last.schedule_id}"
         return text + (f"; {output.plural(self.failed, 'line')} failed" if self.failed else "")
 
 

@@ -1,4 +1,4 @@
-"""`kafkalite topic`: create, list, describe, scheduled, alter, repartition, trim, delete."""
+"""`kafkalite topic`: create, list, describe, scheduled, cancel, alter, repartition, trim, delete."""
 
 import sys
 from collections.abc import Sequence
@@ -181,10 +181,13 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
                 content = (
                     output.json_member("key", one.key) | output.json_member("value", one.value) | {"headers": headers}
                 )
-                output.print_json({"topic": name, "partition": one.partition} | times | content)
+                output.print_json(
+                    {"topic": name, "partition": one.partition} | times | content | {"schedule_id": one.schedule_id}
+                )
         else:
             rows = [
                 (
+                    one.schedule_id,
                     output.format_timestamp(one.deliver_at_ms),
                     str(one.partition),
                     output.preview(one.key),
@@ -192,9 +195,29 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
                 )
                 for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED)
             ]
-            output.print_table(["DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
+            output.print_table(["ID", "DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
             if (total := found.scheduled_count()) > len(rows):
                 output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+
+
+@topic.command(epilog=examples("kafkalite topic cancel shop.klite mails 03bb2cc3d800a1f07c52e96b40d3185e"))
+@store_or_url_argument
+@click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
+@click.argument("schedule_ids", metavar="ID...", nargs=-1, required=True)
+@json_option
+def cancel(store: str, name: str, schedule_ids: Sequence[str], *, as_json: bool) -> None:
+    """Cancel scheduled records, by the ids that `kafkalite topic scheduled` lists. Fails if one is not scheduled."""
+    with open_store(store, write=True) as opened:
+        found = get_topic(opened, name)
+
+        def one(schedule_id: str) -> str:
+            if not found.cancel(schedule_id):
+                raise CommandFailedError(
+                    f"{schedule_id} is not scheduled in {name!r}: it may have been delivered or canceled"
+                )
+            return "canceled"
+
+        _each(schedule_ids, one, as_json=as_json, field="schedule_id")
 
 
 @topic.command(
@@ -348,8 +371,8 @@ def is_interactive() -> bool:
     return sys.stdin.isatty()
 
 
-def _each(names: Sequence[str], do: Any, *, as_json: bool) -> None:
-    """Call `do` for each topic and print its result. Report topics that fail, and fail at the end."""
+def _each(names: Sequence[str], do: Any, *, as_json: bool, field: str = "topic") -> None:
+    """Call `do` for each name and print its result. Report those that fail, and fail at the end."""
     failed = 0
     for name in dict.fromkeys(names):
         try:
@@ -359,7 +382,7 @@ def _each(names: Sequence[str], do: Any, *, as_json: bool) -> None:
             failed += 1
             continue
         if as_json:
-            output.print_json({"topic": name, "result": done})
+            output.print_json({field: name, "result": done})
         else:
             output.console().print(f"{name}: {done}", markup=False)
     if failed:

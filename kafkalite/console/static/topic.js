@@ -209,6 +209,19 @@ function edit(route, topic, id, setting) {
 
 // Scheduled records
 
+function cancelScheduled(topic, one) {
+  return ask({
+    title: "Remove this record from the schedule?",
+    action: "Remove record",
+    isDestructive: true,
+    body: [h("p", {}, "It will not be delivered. This cannot be undone."), facts(`Due at ${formatTime(one.due)}`, ["Key: ", rendered(one.key)], ["Value: ", rendered(one.value)])],
+    async submit() {
+      await request("cancel_scheduled", { topic, schedule_id: one.id });
+      notify("Canceled the record.");
+    },
+  });
+}
+
 function showScheduled(container, route, name) {
   const body = h("div");
   container.append(panel(null, body));
@@ -219,6 +232,7 @@ function showScheduled(container, route, name) {
       ["Partition", (one) => String(one.partition), "number partition"],
       ["Key", (one) => rendered(one.key), "key"],
       ["Value", (one) => rendered(one.value), "value"],
-    ], rows)) : empty("No records are scheduled. A kafkalite store keeps those that are sent with a delay until they are due."),
+      route.about.write && ["", (one) => button("Cancel delivery", () => cancelScheduled(name, one), "small"), "number"],
+    ].filter(Boolean), rows)) : empty("No records are scheduled. A kafkalite store keeps those that are sent with a delay until they are due."),
     total > rows.length && note(`Showing the ${count(rows.length)} of ${count(total)} that are due first.`)));
 }

@@ -22,7 +22,7 @@ from tests.kit.manual_clock import until
 
 WRITES = (
     "create_topic", "alter_topic", "add_partitions", "delete_topic", "clean", "append", "resend", "reset_offsets",
-    "delete_group", "drop_query",
+    "delete_group", "drop_query", "cancel_scheduled",
 )  # fmt: skip
 
 
@@ -109,6 +109,7 @@ def test_every_response_forbids_markup_and_other_hosts(api: Api) -> None:
         ("create_topic", {"topic": "new", "partitions": 1, "settings": {"colour": "red"}}, "colour"),
         ("delete_topic", {"topic": "orders", "topic_id": "other"}, "created again"),
         ("add_partitions", {"topic": "orders", "topic_id": "other", "partitions": 2}, "created again"),
+        ("cancel_scheduled", {"topic": "orders", "schedule_id": "0" * 32}, "no longer scheduled"),
         ("resend", {"topic": "orders", "topic_id": "other", "letters": []}, "created again"),
         ("reset_offsets", {"group": "nobody", "changes": []}, "nobody"),
         ("subject", {"subject": "nothing"}, "no subject"),

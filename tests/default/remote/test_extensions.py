@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition, config
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Admin, Commit, GroupOffsets, KeyRange, MemberOffsets, RemoteAccess, Source, Topics
-from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.operation import Append, Cancellation, Expectation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     AuthenticationError,
@@ -129,6 +129,24 @@ def test_a_cut_connection_ends_in_the_first_outcomes(
     assert commits[7].error.expected == local.value.expected
     assert commits[7].error.actual in (6, local.value.actual)
     assert values(store) == [b"%d" % n for n in range(7)] + [b"a", b"b"] * 7
+
+
+@pytest.mark.parametrize("where", ["request", "response"])
+@pytest.mark.parametrize("extra", ["nothing", "record", "scheduled record"])
+def test_a_cancellation_that_is_sent_again_has_its_first_outcome(
+    store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState, where: Any, extra: str
+) -> None:
+    local = store.topic("t")
+    schedule_id = bytes.fromhex(str(local.append(b"old", delay=9999).schedule_id))
+    new = append(topic, b"new")._replace(schedule_ids=[b"\x10" * 16] * (extra == "scheduled record"))
+    commits = [Commit([] if extra == "nothing" else [new]) for _ in range(2)]
+    for commit in commits:
+        commit.cancellations = [Cancellation(topic, schedule_id)]
+        proxy.cuts.append(Cut(where, then=store.compact))
+        writer.commit_all([commit], TIMEOUT)
+        assert not proxy.cuts
+    assert (commits[0].error, type(commits[1].error)) == (None, kafkalite.errors.NotScheduledError)
+    assert values(store) + [one.value for one in local.scheduled()] == [b"new"] * (extra != "nothing")
 
 
 def test_a_receipt_comes_before_fencing_and_settings(

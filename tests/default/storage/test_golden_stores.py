@@ -50,3 +50,4 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     mails = store.topic("mails")
     assert [(one.deliver_at, one.value) for one in mails.scheduled()] == [(DUE, b"later")]
     assert not list(mails.read())
+    assert (mails.cancel(next(mails.scheduled()).schedule_id), mails.scheduled_count()) == (True, 0)

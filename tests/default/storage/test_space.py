@@ -271,6 +271,15 @@ def test_a_store_that_groups_have_filled_can_delete_them(
         store.topic("other").append_many([VALUE] * 10)
 
 
+def test_a_full_store_can_cancel_scheduled_records(store: kafkalite.Store, path: Path) -> None:
+    topic = store.topic("t")
+    with bounded(path):
+        fill(lambda _: topic.append(VALUE, delay=9999))
+        fill(lambda _: topic.append(VALUE[:5000]))
+        assert {topic.cancel(one.schedule_id) for one in topic.scheduled()} == {True}
+        topic.append(VALUE, delay=9999)
+
+
 def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkalite.Store) -> None:
     topic, other = store.topic("t"), store.topic("other")
     fill(lambda _: topic.append_many([b"x" * 2000] * 50, delay=9999))

@@ -92,7 +92,7 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
 
     # Appending
     assert_type(orders.append(Order(1, 42.0), key=b"alice", headers={"source": b"web"}), RecordMetadata)
-    assert_type(orders.append_many([Order(1, 2.0)], keys=[None]), dict[int, range])
+    assert_type(orders.append_many([Order(1, 2.0)], keys=[None]), kafkalite.OffsetRanges)
     events.append(Placed(1), key="alice")
     events.append(Paid(1), key="alice", expected_end_offset=1, partition=0)
     orders.append(None)  # type: ignore[arg-type]  # error: nulls need optional()
@@ -107,7 +107,7 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
         producer.send("orders", None, key=b"gone")
         producer.send(orders, Placed(1))  # type: ignore[misc]  # error
         producer.send("orders", "text")  # type: ignore[call-overload]  # error
-        assert_type(producer.send_many(orders, [Order(1, 2.0)]).result(), dict[int, range])
+        assert_type(producer.send_many(orders, [Order(1, 2.0)]).result(), kafkalite.OffsetRanges)
         producer.send_many(orders, (Order(number, 1.0) for number in range(9)), keys=[b"k"] * 9)
         producer.send(orders, Order(1, 1.0)).add_done_callback(lambda delivery: print(delivery.result().offset))
     store.producer(linger=1)  # type: ignore[call-arg]  # error

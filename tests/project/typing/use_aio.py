@@ -36,11 +36,11 @@ async def main() -> None:
         await store.topic("typo", retenton_ms=5)  # type: ignore[call-overload]  # error
 
         assert_type(await orders.append(Order(1, 2.0), key=b"k"), RecordMetadata)
-        assert_type(await orders.append_many([Order(1, 2.0)]), dict[int, range])
+        assert_type(await orders.append_many([Order(1, 2.0)]), kafkalite.OffsetRanges)
         await orders.append(None)  # type: ignore[arg-type]  # error
         async with store.producer(compression_type="zstd") as producer:
             assert_type(await producer.send(orders, Order(1, 2.0)), RecordMetadata)
-            assert_type(await producer.send_many(orders, [Order(1, 2.0)]), dict[int, range])
+            assert_type(await producer.send_many(orders, [Order(1, 2.0)]), kafkalite.OffsetRanges)
             await producer.send("orders", b"{}")
             await producer.send("orders", "text")  # type: ignore[call-overload]  # error
         store.producer(linger=1)  # type: ignore[call-arg]  # error
@@ -68,7 +68,7 @@ async def main() -> None:
         async with store.producer(transactional_id="t") as producer, producer.transaction(group) as tx:
             assert_type(tx, aio.Transaction)
             assert_type(await tx.send(orders, Order(1, 2.0)), Delivery[RecordMetadata])
-            assert_type(await tx.send_many("raw", [b"x"]), Delivery[dict[int, range]])
+            assert_type(await tx.send_many("raw", [b"x"]), Delivery[kafkalite.OffsetRanges])
             await tx.send("raw", "text")  # type: ignore[call-overload]  # error
             await tx.abort()
         with store.transaction():  # type: ignore[attr-defined]  # error

@@ -214,6 +214,10 @@ def test_the_tabs_of_a_topic(site: Site) -> None:
             follow(page, "Scheduled", ".tabs")
             expect(page.locator("td.key")).to_have_text([(key or b"").decode() for _, key, _ in flights()[:3]])
             site.picture(page, "scheduled")
+            site.store.topic("boarding-calls").append(b"mistake", key=b"unwanted", delay=60_000)
+            row(page, "unwanted").get_by_role("button", name="Cancel delivery").click()
+            click(page, "Remove record")
+            expect(page.locator("td.key")).to_have_text([(key or b"").decode() for _, key, _ in flights()[:3]])
 
 
 def test_a_topic_is_created_and_written(site: Site) -> None:

@@ -14,6 +14,7 @@ import traceback
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -128,6 +129,18 @@ FIRST_LOOKUPS: list[Callable[[kafkalite.Store, kafkalite.Topic[Any, Any]], objec
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_a_child_does_not_repeat_the_schedule_ids_of_its_parent(fork: Fork, place: Path) -> None:
+    def parent() -> None:
+        with kafkalite.connect(place) as store:
+            schedule = partial(store.topic("t").append, b"x", deliver_at=datetime(2100, 1, 1, tzinfo=UTC))
+            schedule()
+            finish(start_in_c(schedule))
+            schedule()
+            assert len({one.schedule_id for one in store.topic("t").scheduled()}) == 3
+
+    fork(parent).result()
+
+
 def test_any_call_can_be_the_first(fork: Fork, tmp_path: Path) -> None:
     def parent() -> None:
         with kafkalite.connect(tmp_path / "store.klite") as store:

@@ -4,12 +4,13 @@ from typing import Any
 
 import pytest
 
-from kafkalite.backend import Topics
+from kafkalite.backend import Commit, Topics
+from kafkalite.common.operation import Cancellation
 from kafkalite.protocol.api import Api
 from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.remote.connection import BrokerLink
 from kafkalite.remote.native import extensions
-from tests.default.remote.test_extensions import TIMEOUT, conditional, connected, writer_of
+from tests.default.remote.test_extensions import TIMEOUT, append, conditional, connected, writer_of
 from tests.kit.manual_clock import until
 from tests.system.replication.kit import Hosts, needs_etcd
 
@@ -34,9 +35,12 @@ def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytes
     with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
         topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
         commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]
-        writer = writer_of(connection)
-        writer.commit_all(commits[:7], TIMEOUT)
-        writer.commit_all(commits[7:], TIMEOUT)
+        writer, ids = writer_of(connection), [b"\x10" * 16, b"\x11" * 16]
+        scheduling, early, late = Commit([append(topic, b"a", b"b")._replace(schedule_ids=ids)]), Commit(), Commit()
+        early.cancellations, late.cancellations = ([Cancellation(topic, one)] for one in ids)
+        writer.commit_all([*commits[:7], scheduling, early], TIMEOUT)
+        writer.commit_all([*commits[7:], late], TIMEOUT)
+        assert (early.error, late.error, extensions.call(connection, Topics.scheduled_count, topic)) == (None, None, 0)
     assert [(one.error, list(one.offsets)) for one in commits] == [(None, [number]) for number in range(8)]
     for name in {*"abc"} - {stopped[0]}:
         until(lambda name=name: hosts.values(name) == [b"%d" % number for number in range(8)])  # type: ignore[misc]

@@ -2,8 +2,11 @@
 
 import random
 from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,9 +21,10 @@ from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.repair.vacuum import vacuum
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
-from tests.kit.manual_clock import ManualClock
+from tests.kit.cost import assert_flat, cost_of
+from tests.kit.manual_clock import ManualClock, until
 
 
 @pytest.fixture
@@ -66,6 +70,42 @@ def test_the_rows_of_a_deleted_topic_are_removed(store: Store, manual_clock: Man
     store.delete_topic("t")
     manual_clock.advance(60)
     assert rows(store) == 0
+
+
+@pytest.mark.parametrize("first", ["delivery", "cancellation"])
+def test_a_record_is_either_canceled_or_delivered(
+    store: Store, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, first: str
+) -> None:
+    """The second operation begins while the record is still in the index, just before the first one commits."""
+    topic, engine = store.topic("t"), engine_of(store)
+    schedule_id = str(topic.append(b"x", delay=1).schedule_id)
+    manual_clock.jump(2)
+    operations = {"delivery": timer_of(engine)._step, "cancellation": partial(topic.cancel, schedule_id)}
+    (second,) = operations.keys() - {first}
+    started: list[Future[Any]] = []
+
+    def overlap(step: str) -> None:
+        if step == "index commit" and not started:
+            started.append(pool.submit(operations[second]))
+            until(lambda: engine.committer.has_queued)
+
+    timer_of(engine)._has_changed = False  # or it would wait for WRITE before it looks for due records
+    with ThreadPoolExecutor(1) as pool, monkeypatch.context() as patch:
+        patch.setattr(disk, "on_step", overlap)
+        outcomes = {first: operations[first](), second: started[0].result()}
+    is_canceled = first == "cancellation"
+    assert (outcomes["cancellation"], len(list(topic.read())), rows(store)) == (is_canceled, not is_canceled, 0)
+
+
+def test_the_cost_of_canceling_does_not_grow_with_the_records_that_are_due_together(store: Store) -> None:
+    costs = []
+    for count in (30, 3000):
+        topic = store.topic(f"t{count}")
+        ids = topic.append_many([b"x"] * count, delay=60).schedule_ids
+        assert topic.cancel(ids[-1])
+        costs.append(cost_of(partial(topic.cancel, ids[count // 2])))
+        assert topic.scheduled_count() == count - 2
+    assert_flat(*costs)
 
 
 def test_timestamp_rules_count_from_the_due_time(store: Store, manual_clock: ManualClock) -> None:
@@ -154,16 +194,18 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
 
 
 def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clock: ManualClock, seed: int) -> None:
-    """Compared with a model: each record is in its topic from its due time on, and each job is retried on time."""
+    """Compared with a model: each record is canceled or in its topic from its due time on; jobs retry on time."""
     draw, path = random.Random(seed), tmp_path / "store.klite"
     due: dict[int, int] = {}
+    ids: dict[int, str] = {}
     retry_at: dict[int, int] = {}
     deliveries: Counter[int] = Counter()
     store = kafkalite.connect(path, durability="none", segment_bytes=1 << 19)
     for turn, action in enumerate(["compact", "rebuild", "backup", "repartition", "vacuum", "repair"] * 3):
         keyed, jobs = store.topic("keyed", key=int, value=int), store.topic("jobs", value=int)
         for number in range(10 * turn, 10 * turn + 10):
-            due[number] = keyed.append(number, key=number, delay=draw.randint(1, 60)).timestamp_ms
+            sent = keyed.append(number, key=number, delay=draw.randint(1, 60))
+            due[number], ids[number] = sent.timestamp_ms, str(sent.schedule_id)
         jobs.append(turn)
         retry_at[turn] = 0
         store.topic("junk", retention_bytes=1).append(bytes(300_000))
@@ -183,6 +225,11 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
             store = kafkalite.connect(path)
         manual_clock.advance(draw.randint(1, 15))
         keyed, now_ms = store.topic("keyed", key=int, value=int), clock.now_ms()
+        for number in draw.sample(list(ids)[-30:], 4):
+            is_waiting = due.get(number, 0) > now_ms
+            assert keyed.cancel(ids[number]) == is_waiting
+            if is_waiting:
+                del due[number]
         assert sorted(record.value for record in keyed.read()) == [one for one in due if due[one] <= now_ms]
         assert {one.value: one.deliver_at_ms for one in keyed.scheduled()} == {
             one: time_ms for one, time_ms in due.items() if time_ms > now_ms

@@ -162,8 +162,13 @@ def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Pa
     due_ms = clock.now_ms() + 300_000
     assert json.loads(run("topic", "scheduled", orders, "mails", "-n", 1, "--json").stdout) == {
         "topic": "mails", "partition": 0, "deliver_at_ms": due_ms, "timestamp_ms": due_ms, "key": "k", "value": "one",
-        "headers": [],
+        "headers": [], "schedule_id": listed.stdout.splitlines()[1].split()[0],
     }  # fmt: skip
+    schedule_id = run("produce", orders, "mails", "--delay", "5m", input="canceled\n").stderr.split()[-1]
+    assert run("topic", "cancel", orders, "mails", schedule_id).stdout == f"{schedule_id}: canceled\n"
+    for refused, reason in (schedule_id, "is not scheduled"), ("7", "is not valid"):
+        result = run("topic", "cancel", orders, "mails", refused)
+        assert (result.exit_code, reason in result.stderr) == (1, True)
     assert run("consume", orders, "mails").stdout == ""
     manual_clock.advance(300)
     assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"

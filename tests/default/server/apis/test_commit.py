@@ -16,6 +16,7 @@ from kafkalite.local.transactions.transaction_log import transactional_ids
 from kafkalite.protocol.apis.commit import (
     COMMIT,
     CommitBatch,
+    CommitCancellation,
     CommitData,
     CommitGroup,
     CommitOffset,
@@ -31,13 +32,14 @@ from tests.kit.wire_client import WireClient
 
 MESSAGE_TOO_LARGE, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST, INVALID_RECORD = 10, 29, 42, 87
 EVERYONE = "User:*"
+SCHEDULE_ID = (2**45).to_bytes(6) + bytes(10)
 
 
 def batch(store: kafkalite.Store, values: Sequence[bytes], name: str = "t", due: bool = False, **fields: Any) -> Any:
     return CommitBatch(
         name=name, topic_id=NO_UUID, log_id=store.topic(name)._state.log_id(0), partition_count=1,
         records=envelope.to_bytes(native.encode(values, base_timestamp=1, **fields)),
-        due_ms=struct.pack(">Q", 2**45) * len(values) * due,
+        schedule_ids=SCHEDULE_ID * len(values) * due,
     )  # fmt: skip
 
 
@@ -71,6 +73,38 @@ def test_scheduled_records_count_with_their_stored_size(store: kafkalite.Store, 
     alter_quotas(engine_of(store), ((CLIENT_ID, "test"),), {PRODUCER: 10_000.0})
     assert not commit(client, batch(store, [bytes(200_000)], codec=ZSTD)).throttle_time_ms
     assert commit(client, batch(store, [bytes(200_000)], due=True, codec=ZSTD), epoch=1).throttle_time_ms > 5000
+
+
+def test_the_server_chooses_the_schedule_ids_of_version_0(store: kafkalite.Store, client: WireClient) -> None:
+    old = batch(store, [b"a", b"b"])
+    old.due_ms = struct.pack(">2Q", 2**45, 2**44)
+    client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[old])]), 0)
+    topic = store.topic("t")
+    found = [(one.value, one.deliver_at_ms, topic.cancel(one.schedule_id)) for one in topic.scheduled()]
+    assert found == [(b"b", 2**44, True), (b"a", 2**45, True)]
+
+
+def test_invalid_schedule_ids_are_refused(store: kafkalite.Store, client: WireClient) -> None:
+    for ids in (SCHEDULE_ID[1:], SCHEDULE_ID * 2, b"\xff" * 16):
+        invalid = batch(store, [b"x"])
+        invalid.schedule_ids = ids
+        assert commit(client, invalid).results[0].failure.error_code == INVALID_REQUEST
+    assert (store.topic("t").scheduled_count(), store.topic("t").end_offsets()) == (0, {0: 0})
+
+
+def test_a_cancellation_needs_write_and_removes_one_record_of_its_topic(
+    store: kafkalite.Store, client: WireClient
+) -> None:
+    def cancel(name: str, epoch: int) -> str | None:
+        wanted = CommitCancellation(name=name, topic_id=NO_UUID, schedule_id=SCHEDULE_ID)
+        failure = commit(client, epoch=epoch, cancellations=[wanted]).results[0].failure
+        return failure and str(failure.error_class)
+
+    commit(client, batch(store, [b"victim"], due=True), batch(store, [b"a", b"b"], "own", due=True))
+    store.admin.add_acls(Acl(EVERYONE, "READ", "TOPIC", "t"), Acl(EVERYONE, "WRITE", "TOPIC", "own"))
+    assert cancel("t", 1) == "StorePermissionError"
+    assert [cancel("own", epoch) for epoch in (2, 3, 4)] == [None, None, "NotScheduledError"]
+    assert (store.topic("t").scheduled_count(), store.topic("own").scheduled_count()) == (1, 0)
 
 
 def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, client: WireClient) -> None:
