@@ -56,6 +56,7 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
     for size in (30, 200, 3000, 20_000):
         gone.append_many([text("GONE-canceled", size)] * 8, delay=HOUR)
         kept.append(text("pending", size), delay=HOUR)
+        assert kept.cancel(str(kept.append(text("GONE-canceled", size), delay=HOUR).schedule_id))
     trimmed.append(text("GONE-delivered"), delay=0.001)
     next(trimmed.read(until=None))
     trimmed.append_many(
@@ -127,7 +128,8 @@ def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path
         indexed.append_many([b"v"] * 600, keys=[b"KEY-indexed-%d" % number for number in range(600)])
         indexed.delete_records({0: 600})
         expected = expected_of(store)
-    assert len(remains(path, rb"KEY-[a-z]+")) == 4
+    # The index's free space may also have the beginning of a key.
+    assert remains(path, rb"KEY-[a-z]+").keys() >= {b"KEY-topic", b"KEY-trimmed", b"KEY-deleted", b"KEY-indexed"}
     kafkalite.vacuum(path)
     assert remains(path, rb"KEY-[a-z]+") == {}
     verify_purged(open_store(path), path, expected)
