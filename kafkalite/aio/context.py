@@ -13,9 +13,10 @@ from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
+from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, outcome
 from kafkalite.system.loop.waiting import LogWatcher
-from kafkalite.system.wakeup import Sleeper
+from kafkalite.system.wakeup import Interest, Sleeper
 
 T = TypeVar("T")
 
@@ -91,6 +92,23 @@ class Context:
             await asyncio.sleep(0)
         while not self.can_read_now():
             await self.threads.call(self._engine.wait_until_readable, READS)
+
+    async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
+        """Wait until `ready`, which reads the index. Return False at the deadline. Raises `ClosedError`.
+
+        A busy index does not count as ready: idle tasks would read in threads, and keep it busy for each other.
+        """
+        is_busy = False
+
+        def check() -> bool:
+            nonlocal is_busy
+            self.check_open()
+            is_busy = not self.can_read_now()
+            return is_busy or ready()
+
+        while (is_woken := await self.watch().until(interest, check, deadline)) and is_busy:
+            await self.wait_until_readable()
+        return is_woken
 
     def close(self) -> None:
         """Refuse new calls, and wake the waiting tasks, which then raise `ClosedError`."""

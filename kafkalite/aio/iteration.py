@@ -20,7 +20,6 @@ from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import DedicatedThread, outcome
 from kafkalite.system.loop.waiting import NothingYet
-from kafkalite.system.wakeup import Interest
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -69,7 +68,7 @@ class _Feed(Generic[S]):
                 except NothingYet as nothing:
                     self._spent = 0
                     interest, has_more = nothing.interest, nothing.ready
-                if not await self._wait_for_records(interest, has_more, deadline):
+                if not await self._context.until(interest, has_more, deadline):
                     raise StopAsyncIteration
 
     async def _yield_to_loop(self) -> None:
@@ -81,15 +80,6 @@ class _Feed(Generic[S]):
     def spend(self, count: int) -> None:
         """Count delivered records toward the next yield to other tasks."""
         self._spent += count
-
-    async def _wait_for_records(self, interest: Interest, has_more: Callable[[], bool], deadline: Deadline) -> bool:
-        """Wait until there is more; raises `ClosedError` as soon as the store is being closed."""
-
-        def ready() -> bool:
-            self._context.check_open()
-            return not self._context.can_read_now() or has_more()  # if the index is locked, `take` waits for it
-
-        return await self._context.watch().until(interest, ready, deadline)
 
     @contextlib.contextmanager
     def _one_task(self) -> Iterator[None]:

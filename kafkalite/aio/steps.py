@@ -85,11 +85,7 @@ class Steps:
                 except NothingYet as nothing:
                     interest, is_ready, soonest = nothing.interest, nothing.ready, nothing.deadline
                 if not self._context.is_remote:  # otherwise the step itself has waited for a moment
-                    await self._context.watch().until(interest, functools.partial(self._ready, is_ready), soonest)
-
-    def _ready(self, is_ready: Callable[[], bool]) -> bool:
-        self._context.check_open()
-        return not self._context.can_read_now() or is_ready()  # if the index is locked, a thread checks
+                    await self._context.until(interest, is_ready, soonest)
 
     @contextlib.contextmanager
     def one_task(self) -> Iterator[None]:

@@ -12,6 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite import TopicPartition, aio
+from kafkalite.aio.context import Context
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -21,6 +22,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.system import wakeup
+from kafkalite.system.loop.waiting import LogWatcher
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 
 ZERO = TopicPartition("jobs", 0)
@@ -338,3 +340,35 @@ async def test_cancellation_while_joining_leaves_no_member(path: Path) -> None:
                 await group.close()
             await soon(lambda group=group: group._steps.is_idle)  # type: ignore[misc]
             assert group._sync is None or group._sync._closed
+
+
+@in_loop
+async def test_a_busy_index_starts_no_step(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise each idle member reads again in a thread, which keeps the index busy for the others."""
+    steps, busy = list[object](), list(range(20))
+    until, poll = LogWatcher.until, kafkalite.ShareGroup.poll
+
+    async def busy_at_first(self: LogWatcher, interest: Any, ready: Any, deadline: Any) -> bool:
+        def check() -> bool:
+            with pytest.MonkeyPatch.context() as patch:
+                if busy:
+                    busy.pop()
+                    patch.setattr(Context, "can_read_now", lambda _: False)
+                return bool(ready())
+
+        return await until(self, interest, check, deadline)
+
+    def counted(*arguments: Any, **keywords: Any) -> Any:
+        steps.append(arguments)
+        return poll(*arguments, **keywords)
+
+    monkeypatch.setattr(LogWatcher, "until", busy_at_first)
+    monkeypatch.setattr(kafkalite.ShareGroup, "poll", counted)
+    async with aio.connect(path) as store:
+        jobs = await store.topic("jobs")
+        async with store.share_group("g", jobs) as group:
+            waiting = asyncio.create_task(group.poll(timeout=PATIENCE))
+            while busy:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            await jobs.append(b"job")
+            assert (len(await waiting), len(steps)) == (1, 2)
