@@ -83,7 +83,7 @@ class Context:
         """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
         return await self.look_up(work) if self.is_remote else work()
 
-    async def wait_until_readable(self) -> None:
+    async def wait_until_readable(self, pool: str = READS) -> None:
         """Wait until a local lookup can start. A backup locks the index, and a forked child has to reopen it."""
         assert self._engine is not None
         for _ in range(TURNS):
@@ -91,9 +91,9 @@ class Context:
                 return
             await asyncio.sleep(0)
         while not self.can_read_now():
-            await self.threads.call(self._engine.wait_until_readable, READS)
+            await self.threads.call(self._engine.wait_until_readable, pool)
 
-    async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
+    async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, pool: str = READS) -> bool:
         """Wait until `ready`, which reads the index. Return False at the deadline. Raises `ClosedError`.
 
         A busy index does not count as ready: idle tasks would read in threads, and keep it busy for each other.
@@ -107,7 +107,7 @@ class Context:
             return is_busy or ready()
 
         while (is_woken := await self.watch().until(interest, check, deadline)) and is_busy:
-            await self.wait_until_readable()
+            await self.wait_until_readable(pool)
         return is_woken
 
     def close(self) -> None:

@@ -85,7 +85,7 @@ class Steps:
                 except NothingYet as nothing:
                     interest, is_ready, soonest = nothing.interest, nothing.ready, nothing.deadline
                 if not self._context.is_remote:  # otherwise the step itself has waited for a moment
-                    await self._context.until(interest, is_ready, soonest)
+                    await self._context.until(interest, is_ready, soonest, self._pool)
 
     @contextlib.contextmanager
     def one_task(self) -> Iterator[None]:
