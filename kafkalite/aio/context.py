@@ -13,9 +13,10 @@ from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
+from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, outcome
 from kafkalite.system.loop.waiting import LogWatcher
-from kafkalite.system.wakeup import Sleeper
+from kafkalite.system.wakeup import Interest, Sleeper
 
 T = TypeVar("T")
 
@@ -82,7 +83,7 @@ class Context:
         """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
         return await self.look_up(work) if self.is_remote else work()
 
-    async def wait_until_readable(self) -> None:
+    async def wait_until_readable(self, pool: str = READS) -> None:
         """Wait until a local lookup can start. A backup locks the index, and a forked child has to reopen it."""
         assert self._engine is not None
         for _ in range(TURNS):
@@ -90,7 +91,24 @@ class Context:
                 return
             await asyncio.sleep(0)
         while not self.can_read_now():
-            await self.threads.call(self._engine.wait_until_readable, READS)
+            await self.threads.call(self._engine.wait_until_readable, pool)
+
+    async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, pool: str = READS) -> bool:
+        """Wait until `ready`, which reads the index. Return False at the deadline. Raises `ClosedError`.
+
+        A busy index does not count as ready: idle tasks would read in threads, and keep it busy for each other.
+        """
+        is_busy = False
+
+        def check() -> bool:
+            nonlocal is_busy
+            self.check_open()
+            is_busy = not self.can_read_now()
+            return is_busy or ready()
+
+        while (is_woken := await self.watch().until(interest, check, deadline)) and is_busy:
+            await self.wait_until_readable(pool)
+        return is_woken
 
     def close(self) -> None:
         """Refuse new calls, and wake the waiting tasks, which then raise `ClosedError`."""
