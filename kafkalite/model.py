@@ -215,8 +215,15 @@ class SettingInfo(NamedTuple):
     choices: tuple[str, ...]
 
 
-class RecordMetadata(NamedTuple):
-    """The position and timestamp of a committed record.
+class _Stored(NamedTuple):
+    topic: str
+    partition: int
+    offset: int
+    timestamp_ms: int
+
+
+class RecordMetadata(_Stored):
+    """The position and timestamp of a committed record: a named tuple of the first four attributes.
 
     Attributes:
         topic: The topic name.
@@ -226,11 +233,11 @@ class RecordMetadata(NamedTuple):
         schedule_id: The id for `Topic.cancel`, or `None` if the record was sent without `delay` and `deliver_at`.
     """
 
-    topic: str
-    partition: int
-    offset: int
-    timestamp_ms: int
     schedule_id: str | None = None
+
+    def __repr__(self) -> str:
+        text = super().__repr__()
+        return text if self.schedule_id is None else f"{text[:-1]}, schedule_id={self.schedule_id!r})"
 
 
 class OffsetRanges(dict[int, range]):

@@ -233,8 +233,10 @@ class Topic(Generic[K, V]):
             raise commit.error
         append = commit.appends[0]
         offset = NO_OFFSET if append.schedule_ids else commit.offsets[0]
-        schedule_id = commit.schedule_ids[0].hex() if commit.schedule_ids else None
-        return _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp, schedule_id))
+        metadata: RecordMetadata = _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp))
+        if commit.schedule_ids:
+            metadata.schedule_id = commit.schedule_ids[0].hex()
+        return metadata
 
     def append_many(
         self,

@@ -58,7 +58,7 @@ class Delivery(Generic[T]):
 
         It is known at once, so a transaction can store it. Other calls can cancel the record once it is committed.
         """
-        return _schedule_id(self._token)
+        return self._token.hex() if isinstance(self._token, bytes) else None
 
     @property
     def schedule_ids(self) -> Sequence[str]:
@@ -162,10 +162,6 @@ tokens: Iterator[int] = itertools.count()
 
 A record with a delay has its schedule id instead.
 """
-
-
-def _schedule_id(token: object) -> str | None:
-    return token.hex() if isinstance(token, bytes) else None
 
 
 def in_sent_order(schedule_ids: Iterable[bytes]) -> Sequence[str]:
@@ -278,7 +274,10 @@ class PendingBatch:
         timestamp = self.rows[index * ROW + 2]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
             timestamp = self.append.batch.max_timestamp
-        return RecordMetadata(self.topic.name, self.partition, offset, timestamp, _schedule_id(token))
+        metadata = RecordMetadata(self.topic.name, self.partition, offset, timestamp)
+        if isinstance(token, bytes):
+            metadata.schedule_id = token.hex()
+        return metadata
 
     def settle(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
         """Set the outcome, and run the functions that wait for it."""

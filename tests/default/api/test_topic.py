@@ -166,7 +166,7 @@ def test_append_returns_record_metadata(store: Store) -> None:
     second = topic.append(b"w", partition=1, timestamp_ms=7)
     assert (first.topic, first.partition, first.offset) == ("t", 1, 0)
     assert before <= first.timestamp_ms <= clock.now_ms()
-    assert second == ("t", 1, 1, 7, None)
+    assert second == ("t", 1, 1, 7)
     (found, _) = topic.read()
     assert found == ("t", 1, 0, first.timestamp_ms, b"k", b"v", (("h", b"1"),))
     assert topic.end_offsets() == {0: 0, 1: 2}

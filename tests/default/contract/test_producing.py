@@ -30,7 +30,7 @@ def test_deliveries_report_offsets_and_run_callbacks(store: kafkalite.Store) -> 
     with store.producer(linger_ms=3_600_000) as producer:
         first = producer.send(topic, "a", timestamp_ms=5)
         first.add_done_callback(lambda delivery: seen.append(delivery.result().offset))
-        assert first.result(timeout=60) == ("t", 0, 0, 5, None)
+        assert first.result(timeout=60) == ("t", 0, 0, 5)
         second = producer.send("t", b"b", headers={"h": b"1"})
         producer.flush(timeout=60)
         assert second.done()

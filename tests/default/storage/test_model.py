@@ -108,7 +108,7 @@ class StoreMachine(RuleBasedStateMachine):
         topic, partition, log = self._some(data)
         value, key, stamp, pairs = row
         done = topic.append(value, key=key, partition=partition, timestamp_ms=stamp, headers=pairs)
-        assert done == (topic.name, partition, len(log), stamp, None)
+        assert done == (topic.name, partition, len(log), stamp)
         log.append(row)
 
     @precondition(lambda self: self.topics)

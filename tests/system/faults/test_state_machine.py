@@ -275,7 +275,7 @@ class FaceMachine(StoreMachine):
             self._flush_producer(self.producer)
         for sent in self.pending:
             log = self.topics[sent.topic].partitions[sent.partition]
-            assert sent.delivery.result(60) == (sent.topic, sent.partition, len(log), sent.row[2], None)
+            assert sent.delivery.result(60) == (sent.topic, sent.partition, len(log), sent.row[2])
             log.append(sent.row)
         self.pending.clear()
 
