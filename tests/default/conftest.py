@@ -22,7 +22,8 @@ REAL_TIME = {"aio", "console", "registry", "remote", "server"}
 """Directories whose tests all count as marked `real_time`."""
 SLOW = {
     "backup/test_continuous.py", "cli/commands/test_restore.py", "cli/test_configuration.py", "common/test_encoder.py",
-    "console/test_app.py", "formats/records/test_batch.py", "local/groups/test_assignors.py",
+    "console/test_app.py", "contrib/test_django.py", "formats/records/test_batch.py",
+    "local/groups/test_assignors.py",
     "local/groups/test_state_machine_simulation.py", "protocol/test_apis.py", "registry/test_remote.py",
     "replication/test_node.py", "server/http/test_monitoring_port.py", "server/security/test_permissions.py",
     "server/test_differential.py", "server/test_hostile.py", "sql/test_changes.py", "sql/test_columns.py",

@@ -97,6 +97,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "polars": {"api.query_result": "the return type of `pl`"},
     "obstore": {"backup.bucket": "object storage (extra `backup`)"},
     "eventsourcing": {"contrib.eventsourcing": "its persistence module (extra `eventsourcing`)"},
+    "django": {"contrib.django": "its task backend (extra `django`)"},
+    "asgiref": {"contrib.django": "Django's way to call blocking code from asyncio"},
     "duckdb": {"sql": "runs the queries (extra `sql`)"},
     "typing_extensions": {
         "formats.serde": "TypeForm, which only type checkers see",
@@ -140,6 +142,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "api.workers.worker": "exits although a handler has left threads running",
         "api.export.files": "flushes an exported file",
         "console.query": "watches standard input on a descriptor of its own",
+        "contrib.django.worker": "a worker's id has its process id",
         "backup.bucket": "reads the credentials, to keep them out of errors",
         "cli.commands.sql": "checks whether standard input is a file",
         "cli.configuration": "reads options from the environment",

@@ -166,6 +166,7 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
         ),
         ("kafkalite.connect('kafka://localhost:9092')", "kafka"),
         ("import kafkalite.backup", "backup"),
+        ("import kafkalite.contrib.django", "django"),
         ("import kafkalite.contrib.eventsourcing", "eventsourcing"),
         ("import kafkalite.metrics", "metrics"),
         ("import kafkalite.registry", "registry"),

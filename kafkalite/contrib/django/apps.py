@@ -1,0 +1,10 @@
+"""The Django application, which only provides the management command."""
+
+from django.apps import AppConfig
+
+
+class KafkaliteConfig(AppConfig):
+    """Sets the label, which would be "django" by default."""
+
+    name = "kafkalite.contrib.django"
+    label = "kafkalite"

@@ -1,0 +1,492 @@
+"""The backend for `django.tasks`, on a file and over `kafka://`, with this process as its worker."""
+
+import asyncio
+import json
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, timezone
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError
+from tests.default.contrib.django_kit import BACKEND, compat, configured, errors_of, site, tasks_setting
+from tests.kit.manual_clock import ManualClock
+from tests.kit.table import check_each
+
+# isort: split
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
+from django.db import connection, transaction
+from django.test import override_settings
+
+from kafkalite.contrib.django import TaskCanceledError, WorkerLostError, worker
+from kafkalite.contrib.django.backend import MAX_ATTEMPTS, MAX_VALUE_BYTES
+from kafkalite.contrib.django.task_store import TaskStore
+
+DoesNotExist = compat.exceptions.TaskResultDoesNotExist
+HOUR = timedelta(hours=1)
+
+
+@pytest.fixture
+def store(tmp_path: Path, open_store: Any) -> kafkalite.Store:
+    return open_store(tmp_path / "tasks.klite")
+
+
+@pytest.fixture
+def local(store: kafkalite.Store) -> Iterator[Any]:
+    with configured(tasks_setting(store.path, MAX_ATTEMPTS=3)) as found:
+        yield found
+
+
+@pytest.fixture(params=["local", pytest.param("served", marks=pytest.mark.real_time)])
+def backend(request: pytest.FixtureRequest, store: kafkalite.Store) -> Iterator[Any]:
+    if request.param == "local":
+        yield request.getfixturevalue("local")
+        return
+    with (
+        kafkalite.serve(store, port=0) as server,
+        configured(tasks_setting(f"kafka://{server.bootstrap}", MAX_ATTEMPTS=3)) as found,
+    ):
+        yield found
+
+
+def work(backend: Any, *queues: str) -> None:
+    """Handle the records that are due, as a pool does, but without its delays."""
+    with worker.share_group(backend, queues or ["default", "mail"]) as group:
+        for record in group.records(until="end"):
+            try:
+                worker.handle(record, backend)
+            except (kafkalite.Defer, kafkalite.RetryAfter):
+                group.release(record)
+
+
+def deliver(backend: Any, result: Any) -> None:
+    """Handle one delivery of a task, whatever its queue would do."""
+    worker.handle(kafkalite.Record("queue", 0, 0, 0, result.id, "", ()), backend)
+
+
+def finished(backend: Any, result: Any) -> Any:
+    work(backend)
+    result.refresh()
+    return result
+
+
+def raising(error: BaseException) -> Callable[..., None]:
+    def function(*_: object, **__: object) -> None:
+        raise error
+
+    return function
+
+
+@pytest.fixture
+def signals() -> Iterator[list[tuple[str, str]]]:
+    """The signals that were sent, each with the status of its result."""
+    sent, names = [], {getattr(compat.signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")}
+
+    def receive(signal: Any, sender: type, task_result: Any, **_: object) -> None:
+        assert f"{sender.__module__}.{sender.__name__}".replace(".backend", "") == BACKEND
+        assert compat.tasks.default_task_backend.get_result(task_result.id) == task_result
+        sent.append((names[signal], task_result.status))
+
+    for signal in names:
+        signal.connect(receive)
+    yield sent
+    for signal in names:
+        signal.disconnect(receive)
+
+
+# Results
+
+
+def test_a_task_is_ready_then_running_then_successful(backend: Any, signals: list[tuple[str, str]]) -> None:
+    task = site.scripted.using(priority=7, queue_name="mail", run_after=datetime(2020, 1, 1, tzinfo=timezone(HOUR)))
+    site.during.append(lambda context: (context.attempt, task.get_result(context.task_result.id).status))
+    result = task.enqueue("a", (1, {2: b"b"}))
+    assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
+    assert (result.task, result.args, result.backend) == (task, ["a", [1, {"2": "b"}]], "default")
+    assert backend.get_result(result.id) == result
+    finished(backend, result)
+    assert (result.status, result.return_value, result.errors) == ("SUCCESSFUL", [1, "RUNNING"], [])
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert [len(one) <= 64 for one in (result.id, *result.worker_ids)] == [True, True]
+    assert signals == [("enqueued", "READY"), ("started", "RUNNING"), ("finished", "SUCCESSFUL")]
+
+
+def test_values_arrive_as_they_do_through_json(backend: Any) -> None:
+    value = [2**70, 1.0, float("inf"), "\ud800\0é", None, True, {"": []}]
+    result = finished(backend, site.note.enqueue(value, self_=1))
+    assert json.dumps(result.return_value) == json.dumps([value, {"self_": 1}])
+
+
+@pytest.mark.real_time
+def test_async_calls_and_an_async_task(backend: Any) -> None:
+    async def main() -> None:
+        result, canceled = await site.double.aenqueue(21), await site.double.aenqueue(0)
+        assert [await backend.acancel(canceled.id) for _ in range(2)] == [True, False]
+        await asyncio.to_thread(work, backend)
+        await result.arefresh()
+        assert result.return_value == (await site.double.aget_result(result.id)).return_value == 42
+
+    asyncio.run(main())
+
+
+def test_every_kind_of_failure_is_final_and_logged(backend: Any, caplog: pytest.LogCaptureFixture) -> None:
+    def check(function: Any, expected: type[BaseException]) -> None:
+        site.during[:] = [function]
+        result = finished(backend, site.scripted.enqueue())
+        assert (result.status, result.attempts, errors_of(result)) == ("FAILED", 1, [expected])
+        assert expected.__name__ in result.errors[0].traceback
+        assert result.finished_at is not None
+        assert [one.exc_info[0] for one in caplog.records if result.id in one.message and one.exc_info] == [expected]
+
+    errors = [ValueError("\ud800"), SystemExit(1), KeyboardInterrupt(), kafkalite.DoNotRetry("no")]
+    values = [(object(), TypeError), (b"\xff", ValueError), ("x" * MAX_VALUE_BYTES, RecordTooLargeError)]
+    check_each([(raising(error), type(error)) for error in errors], check)
+    check_each([(lambda _, value=value: value, expected) for value, expected in values], check)
+
+
+def test_the_largest_task_can_be_finished(store: kafkalite.Store) -> None:
+    large, error = "x" * (MAX_VALUE_BYTES - 20), kafkalite.RetryAfter(0)
+    error.add_note("\U0001f600" * 100_000)
+    with configured(tasks_setting(store.path, MAX_ATTEMPTS=MAX_ATTEMPTS)) as backend:
+        result = site.scripted.enqueue(large)
+        state, offset = backend.task_store.unfinished(result.id)
+        state["errors"] = worker.with_error(state, error)["errors"] * (MAX_ATTEMPTS - 1)
+        backend.task_store.update(state, offset)
+        site.during.append(lambda _: large)
+        assert finished(backend, result).return_value == large
+
+
+def test_a_refused_task_stores_nothing(local: Any, store: kafkalite.Store) -> None:
+    def check(enqueue: Any, expected: type[Exception]) -> None:
+        with pytest.raises(expected):
+            enqueue()
+
+    rows = [
+        (lambda: site.note.enqueue(datetime.now(UTC)), TypeError),
+        (lambda: site.note.enqueue("x" * MAX_VALUE_BYTES), RecordTooLargeError),
+        (lambda: site.note.using(queue_name="unknown").enqueue(), compat.InvalidTask),
+        (lambda: site.task(site.plain).enqueue(), compat.InvalidTask),
+    ]
+    check_each(rows, check)
+    assert not [record for name in store.topics() for record in store.topic(name).read()]
+
+
+def test_an_unknown_id_has_no_result_and_cannot_be_canceled(backend: Any) -> None:
+    def check(junk: Any) -> None:
+        assert backend.cancel(junk) is False
+        with pytest.raises(DoesNotExist):
+            backend.get_result(junk)
+
+    check_each(["0" * 32, "", "123", "\ud800", "x" * 100_000, None, 5, b"0" * 32], check)
+    with pytest.raises(compat.exceptions.TaskResultMismatch):
+        site.double.get_result(site.note.enqueue().id)
+
+
+def test_a_task_that_left_the_code_fails_and_nothing_else_is_called(local: Any, monkeypatch: Any) -> None:
+    def check(replace: Any, expected: type[Exception]) -> None:
+        result = site.note.enqueue()
+        with monkeypatch.context() as patch:
+            replace(patch)
+            finished(local, result)
+            assert local.get_result(result.id).task.module_path == f"{site.__name__}.note"
+        assert (result.status, errors_of(result), site.calls) == ("FAILED", [expected], [])
+
+    rows = [
+        (lambda patch: patch.delattr(site, "note"), ImportError),
+        (lambda patch: patch.setattr(site, "note", site.plain), ImportError),
+        (lambda patch: patch.setitem(sys.modules, site.__name__, None), ModuleNotFoundError),
+    ]
+    check_each(rows, check)
+
+
+def test_a_result_is_readable_after_its_queue_left_the_settings(local: Any, store: kafkalite.Store) -> None:
+    result = finished(local, site.note.using(queue_name="mail").enqueue())
+    with configured(tasks_setting(store.path, ("default",))) as backend:
+        assert backend.get_result(result.id) == result
+
+
+def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manual_clock: ManualClock) -> None:
+    with configured(tasks_setting(store.path, RESULT_TTL=HOUR)) as backend:
+        done = finished(backend, site.note.enqueue())
+        waiting = [site.note.enqueue(), site.note.using(run_after=datetime.now(UTC) + 5 * HOUR).enqueue()]
+        manual_clock.advance(3500)
+        store.compact()
+        assert backend.get_result(done.id) == done
+        manual_clock.advance(3 * 3600)
+        with pytest.raises(DoesNotExist):
+            done.refresh()
+        assert [backend.get_result(one.id) for one in waiting] == waiting
+        manual_clock.advance(2 * 3600)
+        assert [finished(backend, one).status for one in waiting] == ["SUCCESSFUL"] * 2
+        manual_clock.advance(2 * 3600)
+        store.compact()
+        assert not [record for name in store.topics() for record in store.topic(name).read()]
+
+
+# Order
+
+
+def test_priorities_have_three_levels_across_queues(backend: Any) -> None:
+    given = [(-1, "default"), (0, "mail"), (1, "mail"), (-100, "mail"), (0, "default"), (100, "mail"), (5, "default")]
+    for priority, queue in given:
+        site.note.using(priority=priority, queue_name=queue).enqueue([priority, queue])
+    work(backend, "default", "mail")
+    assert site.calls == [list(given[index]) for index in (6, 2, 5, 4, 1, 0, 3)]
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_a_task_waits_for_run_after(local: Any, manual_clock: ManualClock, use_tz: bool) -> None:
+    with override_settings(USE_TZ=use_tz):
+        due = datetime.now(timezone(-7 * HOUR) if use_tz else None) + HOUR
+        result = site.note.using(run_after=due).enqueue()
+        manual_clock.advance(3500)
+        assert finished(local, result).status == "READY"
+        manual_clock.advance(500)
+        assert finished(local, result).status == "SUCCESSFUL"
+        assert local.get_result(result.id).task.run_after == due
+        assert (result.finished_at.tzinfo is not None) is use_tz
+
+
+def test_any_name_is_a_queue_of_its_own(store: kafkalite.Store) -> None:
+    names = ["a b", "a-b", "a_b", "a.b", "a/b", "", "..", "é", "è", "a.high", "a", "x" * 300, "x" * 301]
+    with configured(tasks_setting(store.path, (), PREFIX="p" * 115)) as backend:
+        for name in names:
+            site.note.using(queue_name=name).enqueue(name)
+        for count, name in enumerate(names, 1):
+            work(backend, name)
+            assert site.calls == names[:count]
+
+
+def test_backends_on_one_store_are_separate(store: kafkalite.Store) -> None:
+    setting = tasks_setting(store.path)
+    with configured(setting | {"other one": setting["default"]}) as backend:
+        result = site.note.using(backend="other one").enqueue()
+        assert finished(backend, result).status == "READY"
+        with pytest.raises(DoesNotExist):
+            backend.get_result(result.id)
+        assert finished(compat.tasks.task_backends["other one"], result).status == "SUCCESSFUL"
+
+
+# Canceling
+
+
+def test_a_canceled_task_fails_without_running(backend: Any, store: kafkalite.Store, signals: list[Any]) -> None:
+    times = [None, datetime.now(UTC) - HOUR, datetime.now(UTC) + HOUR]
+    results = [site.note.using(run_after=time).enqueue() for time in times]
+    queue = store.topic("django.default.queue.default.normal", create=False)
+    assert queue.scheduled_count() == 1
+    for result in results:
+        assert [backend.cancel(result.id), backend.cancel(result.id)] == [True, False]
+        finished_at = backend.get_result(result.id).finished_at
+        assert finished_at is not None
+    assert queue.scheduled_count() == 0
+    for result in results:
+        assert (finished(backend, result).status, errors_of(result)) == ("FAILED", [TaskCanceledError])
+        assert "canceled" in result.errors[0].traceback
+    assert (site.calls, signals) == ([], [("enqueued", "READY")] * 3)
+
+
+def test_a_task_that_has_started_cannot_be_canceled(backend: Any) -> None:
+    site.during.append(lambda context: backend.cancel(context.task_result.id))
+    result = finished(backend, site.scripted.enqueue())
+    assert (result.return_value, backend.cancel(result.id)) == (False, False)
+    assert backend.get_result(result.id) == result
+
+
+def after_next_lookup(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
+    """Act between the next lookup of a state and the commit that depends on it."""
+    lookup = TaskStore.unfinished
+
+    def interrupted(self: TaskStore, task_id: str) -> Any:
+        monkeypatch.setattr(TaskStore, "unfinished", lookup)
+        found = lookup(self, task_id)
+        action()
+        return found
+
+    monkeypatch.setattr(TaskStore, "unfinished", interrupted)
+
+
+def test_of_a_start_and_a_cancellation_only_the_first_commit_counts(backend: Any, monkeypatch: Any) -> None:
+    result = site.note.enqueue()
+    after_next_lookup(monkeypatch, lambda: backend.cancel(result.id))
+    assert (errors_of(finished(backend, result)), site.calls) == ([TaskCanceledError], [])
+    result = site.note.enqueue()
+    after_next_lookup(monkeypatch, lambda: worker._start(backend, result.id))
+    assert backend.cancel(result.id) is False
+    assert backend.get_result(result.id).status == "RUNNING"
+
+
+# Attempts
+
+
+def test_a_finished_task_that_is_delivered_again_does_not_run(backend: Any, signals: list[Any]) -> None:
+    result = finished(backend, site.note.enqueue())
+    deliver(backend, result)
+    assert (backend.get_result(result.id), len(site.calls), len(signals)) == (result, 1, 3)
+
+
+@pytest.mark.parametrize(("lost", "status", "calls"), [(2, "SUCCESSFUL", 1), (3, "FAILED", 0)])
+def test_a_lost_worker_uses_an_attempt(backend: Any, signals: list[Any], lost: int, status: str, calls: int) -> None:
+    result = site.note.enqueue()
+    for _ in range(lost):
+        worker._start(backend, result.id)
+    assert (finished(backend, result).status, result.attempts, len(site.calls)) == (status, 3, calls)
+    assert (errors_of(result), signals[-1]) == ([WorkerLostError] * lost, ("finished", status))
+
+
+def test_retry_after_uses_an_attempt_and_defer_does_not(backend: Any) -> None:
+    result, seen = site.scripted.enqueue(), []
+    for error in [*[kafkalite.Defer(1)] * 4, kafkalite.RetryAfter(1), kafkalite.Defer(1), kafkalite.RetryAfter(1)]:
+        site.during.append(raising(error))
+        with pytest.raises(type(error)):  # the pool delays the record
+            deliver(backend, result)
+        result.refresh()
+        seen.append((result.status, result.attempts))
+    assert seen == [("READY", attempts) for attempts in (0, 0, 0, 0, 1, 1, 2)]
+    site.during.append(raising(kafkalite.RetryAfter(1)))
+    assert (finished(backend, result).status, errors_of(result)) == ("FAILED", [kafkalite.RetryAfter] * 3)
+
+
+def test_a_deferred_task_can_be_canceled(backend: Any) -> None:
+    result = site.scripted.enqueue()
+    site.during.append(raising(kafkalite.Defer(1)))
+    with suppress(kafkalite.Defer):
+        deliver(backend, result)
+    assert backend.cancel(result.id)
+    assert errors_of(finished(backend, result)) == [TaskCanceledError]
+
+
+def test_of_two_overlapping_attempts_the_first_to_finish_decides(backend: Any, signals: list[Any]) -> None:
+    inner = site.scripted.enqueue()
+    site.during[:] = [lambda _: deliver(backend, inner) or "outer", lambda _: "inner"]
+    assert finished(backend, inner).return_value == "inner"
+    outer = site.scripted.enqueue()
+    site.during[:] = [lambda _: worker._start(backend, outer.id) and "outer"]
+    assert (finished(backend, outer).return_value, outer.attempts) == ("outer", 2)
+    assert signals.count(("finished", "SUCCESSFUL")) == 2
+
+
+def test_a_replaced_attempt_cannot_make_a_running_task_ready(backend: Any) -> None:
+    result = site.scripted.enqueue()
+    site.during.append(lambda _: worker._start(backend, result.id) and raising(kafkalite.Defer(1))())
+    with pytest.raises(kafkalite.Defer):
+        deliver(backend, result)
+    assert backend.cancel(result.id) is False
+
+
+@pytest.mark.parametrize("method", ["update", "finish"])
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_failed_commit_leaves_the_record_to_the_pool(
+    local: Any, monkeypatch: pytest.MonkeyPatch, method: str, is_stored: bool
+) -> None:
+    result, commit = site.note.enqueue(), getattr(TaskStore, method)
+
+    def fail(*arguments: Any) -> None:
+        if is_stored:
+            commit(*arguments)
+        raise kafkalite.OutcomeUnknownError("lost") if is_stored else StoreBusyError("busy")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TaskStore, method, fail)
+        with pytest.raises(kafkalite.KafkaliteError):
+            deliver(local, result)
+    assert finished(local, result).status == "SUCCESSFUL"
+    assert len(site.calls) == 1 + (method == "finish" and not is_stored)
+
+
+def test_a_receiver_that_raises(local: Any, caplog: pytest.LogCaptureFixture) -> None:
+    receiver = raising(ZeroDivisionError())
+    for signal, status in ((compat.signals.task_started, "FAILED"), (compat.signals.task_finished, "SUCCESSFUL")):
+        caplog.clear()
+        signal.connect(receiver)
+        try:
+            assert finished(local, site.note.enqueue()).status == status
+        finally:
+            signal.disconnect(receiver)
+        assert [one.exc_info[0] for one in caplog.records if one.levelno == logging.ERROR] == [ZeroDivisionError]
+
+
+# Django
+
+
+@pytest.mark.parametrize(("max_age", "count"), [(0, 2), (None, 1)])
+def test_connections_last_as_long_as_in_requests(
+    local: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, max_age: int | None, count: int
+) -> None:
+    monkeypatch.setitem(connection.settings_dict, "NAME", str(tmp_path / "site.sqlite3"))
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", max_age)
+    try:
+        with override_settings(DEBUG=True):
+            for rollback in (True, False, False):
+                with transaction.atomic():
+                    transaction.on_commit(site.query.enqueue)
+                    transaction.set_rollback(rollback)
+            connection.close()
+            work(local)
+        assert (len(site.calls), len(set(site.calls)), len(connection.queries)) == (2, count, 1)
+        assert (connection.connection is None) is (max_age == 0)
+    finally:
+        connection.close()
+
+
+@pytest.mark.real_time
+def test_threads_share_one_store_until_the_setting_changes(tmp_path: Path) -> None:
+    def enqueue(number: int) -> Any:
+        return site.note.enqueue(number).task.get_backend().task_store
+
+    with configured(tasks_setting(tmp_path / "new.klite")) as backend, ThreadPoolExecutor(8) as pool:
+        (shared,) = set(pool.map(enqueue, range(40)))
+        work(backend)
+        assert sorted(site.calls) == list(range(40))
+    with pytest.raises(ClosedError):
+        shared.store.topics()
+
+
+def test_config_reaches_the_store(tmp_path: Path) -> None:
+    with configured(tasks_setting(tmp_path / "new.klite", CONFIG={"durability": "interval"})) as backend:
+        assert backend.task_store.store.settings["durability"] == "interval"
+
+
+def test_an_invalid_option_is_named() -> None:
+    def check(name: str, value: object) -> None:
+        with pytest.raises(ImproperlyConfigured, match=name), configured(tasks_setting("a.klite", **{name: value})):
+            pass
+
+    rows = {
+        "STORE": [None, "", 5], "CONFIG": ["a=b"], "RESULT_TTL": [60, timedelta(0)], "PATH": ["a"],
+        "MAX_ATTEMPTS": [0, 101, True, "3"], "PREFIX": ["", "a b", "é", "p" * 116],
+    }  # fmt: skip
+    check_each([(name, value) for name, values in rows.items() for value in values], check)
+
+
+def test_the_system_check_warns_of_a_relative_path_and_opens_nothing(tmp_path: Path) -> None:
+    for location in ("a.klite", tmp_path / "a.klite", "kafka://localhost:1", ":memory:"):
+        with configured(tasks_setting(location)):
+            assert [one.id for one in checks.run_checks()] == ["kafkalite.W001"] * (location == "a.klite")
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_command_refuses_what_it_cannot_run(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(setting: dict[str, Any], arguments: str, message: str) -> None:
+        with configured(setting), pytest.raises(CommandError, match=message):
+            call_command("kafkalite_worker", *arguments.split())
+
+    monkeypatch.setattr(worker, "configure_logging", lambda _: None)
+    usual = tasks_setting(store.path)
+    rows = [
+        (usual, "--backend other", "'other' doesn't exist"),
+        (usual, "-q mail -q post", "no queue 'post'"),
+        (usual, "--workers 0", "workers=0 is not valid"),
+        (tasks_setting(store.path, ()), "", "pass --queue"),
+        (tasks_setting(":memory:"), "", "use a path"),
+        ({"default": {"BACKEND": f"{compat.PACKAGE}.backends.dummy.DummyBackend"}}, "", "not a KafkaliteBackend"),
+    ]
+    check_each(rows, check)
