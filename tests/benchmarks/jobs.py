@@ -1,5 +1,7 @@
 """`python -m tests.benchmarks.jobs` compares a worker pool with huey on SQLite and Celery on Redis, within 2 minutes.
 
+With `--django`, it compares backends of `django.tasks` instead: ours, that of huey, and `django-tasks-db`.
+
 The systems take turns in a random order, each with and without flushes. `queues` has their settings. One turn:
 
 1. Start the worker command, and block each worker in a job.
@@ -23,17 +25,21 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
+from importlib import metadata
+from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
 
 from tests.benchmarks import report
 from tests.benchmarks.experiments import PROJECT, Row, percentile
 from tests.benchmarks.peers import PATIENCE_S
-from tests.benchmarks.queues import GATE, QUEUES, STARTS, WORKERS, Queue
+from tests.benchmarks.queues import DJANGO_QUEUES, GATE, QUEUES, STARTS, WORKERS, Queue
 from tests.kit.procs import AckFile
 
 MARK: Final = "<!-- jobs: `python -m tests.benchmarks.jobs --markdown` writes what follows -->"
+DJANGO_MARK: Final = "<!-- tasks: `python -m tests.benchmarks.jobs --django --markdown` writes what follows -->"
 LEVELS: Final = {"flushed": True, "unflushed": False}
 ROWS: Final = (
     Row("enqueue", "jobs/s", is_cost=False),
@@ -61,31 +67,29 @@ def workers(queue: type[Queue], directory: Path, *, durable: bool) -> Iterator[C
     starts, log = directory / STARTS, directory / "workers.log"
     starts.touch()
     with log.open("wb") as out:
-        process = subprocess.Popen(
-            [sys.executable, "-m", *queue.command.split()],
-            cwd=directory,
-            env=os.environ | {"PYTHONPATH": str(PROJECT)},
-            stdout=out,
-            stderr=out,
-            start_new_session=True,
-        )
+        command, env = [sys.executable, "-m", *queue.command.split()], os.environ | {"PYTHONPATH": str(PROJECT)}
+        processes = [
+            subprocess.Popen(command, cwd=directory, env=env, stdout=out, stderr=out, start_new_session=True)
+            for _ in range(queue.commands)
+        ]
 
     def wait_for(count: int) -> None:
         deadline = time.monotonic() + PATIENCE_S
         while (started := starts.read_bytes().count(b"\n")) < count:
-            if process.poll() is not None or time.monotonic() > deadline:
+            if any(one.poll() is not None for one in processes) or time.monotonic() > deadline:
                 raise RuntimeError(f"{queue.name} started {started} of {count} jobs. Its log:\n{log.read_text()}")
             time.sleep(0.05)
 
     try:
         yield wait_for
     finally:
-        process.terminate()
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(STOP_S)
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
+        for process in processes:
+            process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_S)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
 
 
 def start_times(starts: Iterable[Sequence[int]], count: int) -> list[int]:
@@ -140,9 +144,13 @@ class Outcome:
 
     backlog: int
     samples: int
+    wanted: Sequence[type[Queue]]
     load: float = field(default_factory=lambda: os.getloadavg()[0])
-    queues: list[type[Queue]] = field(default_factory=lambda: [one for one in QUEUES if not one.missing()])
     rounds: list[dict[tuple[str, type[Queue]], Sequence[float]]] = field(default_factory=list)
+
+    @property
+    def queues(self) -> list[type[Queue]]:
+        return [one for one in self.wanted if not one.missing()]
 
     def table(self) -> list[list[str]]:
         lines = [["", *(queue.name for queue in self.queues)]]
@@ -155,19 +163,21 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         yield "\n".join(f"- {queue.name}: {queue.description}" for queue in self.queues)
         versions = ", ".join(f"{queue.name.split()[0]} {queue.version()}" for queue in self.queues)
+        versions += f", Django {metadata.version('django')}" if self.wanted is DJANGO_QUEUES else ""
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
             f"Python {platform.python_version()}; {versions}. {WORKERS} worker processes, a backlog of "
             f"{self.backlog:,} jobs, and the latency of {self.samples:,} jobs about {INTERVAL_S * 1000:g} ms apart. "
             f"Medians; rounds: {len(self.rounds)}."
         )
-        for queue in QUEUES:
+        for queue in self.wanted:
             if queue not in self.queues:
                 yield f"Not measured: {queue.name} ({queue.missing()})."
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.jobs", description=__doc__)
+    parser.add_argument("--django", action="store_true", help="compare backends of django.tasks")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="default: %(default)s")
     parser.add_argument("--backlog", type=int, default=3000, metavar="N", help="jobs to drain; default: %(default)s")
     parser.add_argument("--samples", type=int, default=300, metavar="N", help="of the latency; default: %(default)s")
@@ -180,21 +190,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="where stores are created: the disk to measure; default: %(default)s",
     )
     options = parser.parse_args(arguments)
-    outcome = Outcome(options.backlog, options.samples)
+    outcome = Outcome(options.backlog, options.samples, DJANGO_QUEUES if options.django else QUEUES)
     for _ in range(options.rounds):
         measured = {}
         for level, durable in LEVELS.items():
             for queue in random.sample(outcome.queues, len(outcome.queues)):
                 sys.stderr.write(f"{queue.name}, {level} ...\n")
-                with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as place:
-                    directory = Path(place).resolve()
-                    measured[level, queue] = measure(
-                        queue, directory, options.backlog, options.samples, durable=durable
-                    )
+                with (
+                    tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as place,
+                    ProcessPoolExecutor(1, get_context("spawn")) as client,  # a process configures Django only once
+                ):
+                    sizes = options.backlog, options.samples
+                    turn = client.submit(measure, queue, Path(place).resolve(), *sizes, durable=durable)
+                    measured[level, queue] = turn.result()
         outcome.rounds.append(measured)
     report.show(outcome)
     if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
+        report.renew(options.markdown, outcome, DJANGO_MARK if options.django else MARK)
     return 0
 
 

@@ -10,8 +10,9 @@ import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from importlib import import_module, util
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import kafkalite
 from tests.benchmarks.peers import Peer, Redis
@@ -32,6 +33,8 @@ class Queue(Peer):
     command: ClassVar[str]
     """The arguments of `python -m`, in the queue's directory."""
     description: ClassVar[str]
+    commands: ClassVar[int] = 1
+    """How many times to run the command, to get `WORKERS` workers."""
     enqueue: Callable[[int], object]
 
 
@@ -132,4 +135,95 @@ class Celery(Queue):
         self.app.close()
 
 
+class DjangoQueue(Queue):
+    """A backend of `django.tasks`. `app.py` is the settings module, and a client needs a process of its own."""
+
+    @classmethod
+    def missing(cls) -> str | None:
+        return super().missing() or (None if util.find_spec("django") else "no module django: install the 'dev' extra")
+
+    @classmethod
+    def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
+        raise NotImplementedError
+
+    @classmethod
+    def all_settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
+        quiet = {"version": 1, "loggers": {"django": {"level": "WARNING"}}}
+        return {"SECRET_KEY": "-", "DIRECTORY": directory, "LOGGING": quiet} | cls.settings(directory, durable=durable)
+
+    def __init_subclass__(cls) -> None:
+        cls.source = f"globals().update(queues.{cls.__name__}.all_settings(directory, durable=durable))"
+
+    def __init__(self, directory: Path, *, durable: bool) -> None:
+        import django
+        from django.conf import settings
+        from django.core.management import call_command
+
+        settings.configure(**(given := self.all_settings(directory, durable=durable)))
+        django.setup()
+        if "DATABASES" in given:
+            call_command("migrate", verbosity=0)
+        self.enqueue = import_module("tests.benchmarks.django_job").job.enqueue
+
+    def close(self) -> None:
+        """The process exits."""
+
+
+class DjangoOnKafkalite(DjangoQueue):
+    name = module = "kafkalite"
+    command = f"django kafkalite_worker --settings app --workers {WORKERS} -v 0"
+    description = (
+        '`manage.py kafkalite_worker`. Flushed is `durability="commit"`, and unflushed is `"interval"`. A task runs '
+        "again if its worker is killed."
+    )
+
+    @classmethod
+    def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
+        options = {"STORE": directory / "store.klite", "CONFIG": {"durability": "commit" if durable else "interval"}}
+        backend = {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": options}
+        return {"INSTALLED_APPS": ["kafkalite.contrib.django"], "TASKS": {"default": backend}}
+
+
+class DjangoOnHuey(DjangoQueue):
+    name = "huey on SQLite"
+    module = "huey"
+    command = f"django run_huey --settings app -k process -w {WORKERS} --delay {POLL_S} --max-delay {POLL_S} --quiet"
+    description = (
+        "huey's own backend for `django.tasks`, in WAL mode. Flushed is `synchronous=FULL`, and unflushed is `OFF`. "
+        f"Idle workers poll every {POLL_S * 1000:g} ms instead of the default 0.1 to 10 s. A task remains RUNNING if "
+        "its worker is killed."
+    )
+
+    @classmethod
+    def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
+        from huey import SqliteHuey
+
+        app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable)
+        app.storage.close()  # as in `Huey`
+        backend = {"BACKEND": "huey.contrib.djhuey.tasks_backend.HueyBackend"}
+        return {"INSTALLED_APPS": ["huey.contrib.djhuey"], "HUEY": app, "TASKS": {"default": backend}}
+
+
+class DjangoOnDatabase(DjangoQueue):
+    name = "django-tasks-db on SQLite"
+    module = "django_tasks_db"
+    command = f"django db_worker --settings app --interval {POLL_S} --no-startup-delay -v 0"
+    commands = WORKERS
+    description = (
+        "WAL mode, with persistent connections. Flushed is `synchronous=FULL`, and unflushed is `OFF`. Idle workers "
+        f"poll every {POLL_S * 1000:g} ms instead of the default 1 s. A task remains RUNNING if its worker is killed."
+    )
+
+    @classmethod
+    def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
+        pragmas = f"PRAGMA journal_mode=WAL; PRAGMA synchronous={'FULL' if durable else 'OFF'}"
+        database = {
+            "ENGINE": "django.db.backends.sqlite3", "NAME": directory / "site.sqlite3", "CONN_MAX_AGE": None,
+            "OPTIONS": {"init_command": pragmas, "timeout": 60},
+        }  # fmt: skip
+        tasks = {"default": {"BACKEND": "django_tasks_db.DatabaseBackend"}}
+        return {"INSTALLED_APPS": ["django_tasks_db"], "DATABASES": {"default": database}, "TASKS": tasks}
+
+
 QUEUES: Final = (Kafkalite, Huey, Celery)
+DJANGO_QUEUES: Final = (DjangoOnKafkalite, DjangoOnHuey, DjangoOnDatabase)

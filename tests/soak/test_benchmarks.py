@@ -20,16 +20,18 @@ def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) ->
 
 
 @pytest.mark.needs("redis-server")
-def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path) -> None:
+@pytest.mark.parametrize("django", [False, True])
+def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, django: bool) -> None:
+    mark, measured = (jobs.DJANGO_MARK, queues.DJANGO_QUEUES) if django else (jobs.MARK, queues.QUEUES)
     page, stores = tmp_path / "page.md", tmp_path / "stores"
     page.write_text((jobs.PROJECT / "docs" / "benchmarks.md").read_text("utf-8"), "utf-8")
     stores.mkdir()
-    sizes = ["--rounds", "1", "--backlog", "20", "--samples", "5"]
+    sizes = ["--rounds", "1", "--backlog", "20", "--samples", "5", *["--django"] * django]
     assert jobs.main([*sizes, "--directory", str(stores), "--markdown", str(page)]) == 0
-    section = page.read_text("utf-8").partition(jobs.MARK)[2].partition(report.END)[0]
+    section = page.read_text("utf-8").partition(mark)[2].partition(report.END)[0]
     assert "backlog of 20 jobs" in section
-    assert [queue.name for queue in queues.QUEUES if f" {queue.name} |" not in section] == []
-    assert section.count("jobs/s") == section.count(" ms |") == 4 * len(queues.QUEUES)
+    assert [queue.name for queue in measured if f" {queue.name} |" not in section] == []
+    assert section.count("jobs/s") == section.count(" ms |") == 4 * len(measured)
     assert not list(stores.iterdir())
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user

@@ -1,7 +1,7 @@
 """The backend that Django calls: its options, and the conversion between states and Django's objects.
 
-Django creates a backend for each thread and each asynchronous context, so the open stores belong to the process. A store
-is opened on first use, which in a forking web server is usually after the fork.
+Django creates a backend for each thread and each asynchronous context, so the open stores belong to the process. A
+store is opened on first use, which in a forking web server is usually after the fork.
 """
 
 import json
@@ -214,7 +214,7 @@ class KafkaliteBackend(BaseTaskBackend):  # type: ignore[misc]
         return result
 
     def _task_of(self, state: State) -> Any:
-        """Restore a task without validating it: its queue may be gone from the settings, or its function from the code."""
+        """Restore a task without validating it: its queue or its function may no longer exist."""
         values = {name: state[name] for name in ("priority", "queue_name", "takes_context")}
         values |= {"backend": self.alias, "run_after": _time(state["run_after"])}
         try:

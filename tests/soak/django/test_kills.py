@@ -1,0 +1,141 @@
+"""20,000 Django tasks with delays, priorities, failures and cancellations, while workers and the pool are killed."""
+
+import contextlib
+import os
+import random
+import signal
+import sys
+from collections import Counter, defaultdict
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.default.contrib.django_kit import configured, errors_of, site, tasks_setting, write_project
+from tests.kit import procs
+from tests.kit.forks import until
+
+# isort: split
+from kafkalite import RetryAfter
+from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
+
+KILLS, TASKS_PER_KILL = 50, 400
+ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "crash once": 2}
+"""With their weights."""
+
+
+class Pool:
+    """The worker command, which is restarted whenever it was killed."""
+
+    def __init__(self, directory: Path, starts: procs.AckFile) -> None:
+        self._directory = directory
+        self._starts = starts
+        self.commands: list[procs.Child] = []
+        self.start()
+
+    def start(self, *options: str) -> None:
+        command = [sys.executable, "manage.py", "kafkalite_worker", "--workers", "3", "-v", "0", *options]
+        self.commands.append(procs.Child(command, cwd=self._directory))
+
+    def last_worker(self) -> int | None:
+        """Return the process that started the most recent task, if it is a worker of the current pool."""
+        with contextlib.suppress(OSError, IndexError), self._starts.path.open("rb") as file:
+            file.seek(-200, os.SEEK_END)
+            pid = next(procs.whole_lines(file.read().rpartition(b"\n")[2]), ())[2]
+            return pid if os.getpgid(pid) == self.commands[-1].pid else None
+        return None
+
+    def kill(self, victim: str) -> bool:
+        """Kill a worker, the supervisor, or all of them. Return False if no worker has started a task yet."""
+        if (pid := self.last_worker()) is None:
+            return False
+        supervisor = self.commands[-1].pid
+        try:
+            os.kill({"worker": pid, "supervisor": supervisor, "all": -supervisor}[victim], signal.SIGKILL)
+        except ProcessLookupError:  # a task has just killed it
+            return False
+        if victim != "worker":
+            self.start()
+        return True
+
+
+def checked_outcomes(
+    backend: Any, enqueued: list[Any], canceled: dict[str, datetime], starts: procs.AckFile
+) -> Counter[str]:
+    """Compare each result with what its task was told to do, and with the starts that the task recorded."""
+    runs = defaultdict(list)
+    for number, time_ns, _ in starts.read():
+        runs[number].append(datetime.fromtimestamp(time_ns / 1e9, UTC))
+    finals = Counter(record.key for record in backend.task_store.results.read())
+    assert finals == Counter(one.id for one in enqueued)
+    outcomes: Counter[str] = Counter()
+    for number, result in enumerate(enqueued):
+        result.refresh()
+        action, errors, times = result.args[0], errors_of(result), runs[number]
+        own = [one for one in errors if one not in (WorkerLostError, RetryAfter)]
+        if result.id in canceled:
+            assert (result.status, own) == ("FAILED", [TaskCanceledError])
+            assert not times or (action in ("retry", "defer") and max(times) < canceled[result.id])
+        elif action == "fail":
+            assert (result.status, own, bool(times)) == ("FAILED", [ValueError], True)
+        else:
+            assert (result.return_value, own, bool(times)) == (number, [], True)
+        assert len(times) <= result.attempts + (action == "defer"), "it ran again without a recorded reason"
+        assert all(time >= (result.task.run_after or time) - timedelta(milliseconds=1) for time in times)
+        outcomes.update(["canceled" if result.id in canceled else result.status.value])
+        outcomes.update(["lost attempts"] * errors.count(WorkerLostError))
+    return outcomes
+
+
+@pytest.mark.needs("signals")
+def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -> None:
+    rng, starts = random.Random(seed), procs.AckFile(tmp_path / "starts")
+    write_project(tmp_path, setting := tasks_setting(tmp_path / "tasks.klite", MAX_ATTEMPTS=10))
+    enqueued: list[Any] = []
+    canceled: dict[str, datetime] = {}
+    refused, victims = 0, rng.choices(["worker", "supervisor", "all"], [2, 1, 1], k=KILLS)
+
+    def enqueue(action: str, delay: float | None) -> None:
+        task = site.act.using(
+            priority=rng.choice([-100, -1, 0, 0, 1, 100]), queue_name=rng.choice(["default", "mail"]),
+            run_after=None if delay is None else datetime.now(UTC) + timedelta(seconds=delay),
+        )  # fmt: skip
+        enqueued.append(task.enqueue(action, len(enqueued), str(starts.path)))
+
+    with configured(setting) as backend:
+        pool, store = Pool(tmp_path, starts), backend.task_store.store
+        try:
+            for victim in victims:
+                for action in rng.choices(list(ACTIONS), list(ACTIONS.values()), k=TASKS_PER_KILL):
+                    enqueue(action, rng.uniform(0, 3) if rng.random() < 0.3 else None)
+                    if rng.random() < 0.15:  # often the newest task, which a worker is about to start
+                        chosen = rng.choice(enqueued[-rng.choice([1, 1, 10, 1000]) :])
+                        if backend.cancel(chosen.id):
+                            assert chosen.id not in canceled
+                            canceled[chosen.id] = datetime.now(UTC)
+                        else:
+                            refused += 1
+                while not pool.kill(victim):
+                    enqueue("slow", None)
+                    with contextlib.suppress(AssertionError):
+                        until(pool.last_worker, "a worker", timeout=0.2)
+            queues = [store.topic(name) for name in store.topics() if ".queue." in name]
+            until(lambda: not any(one.scheduled_count() for one in queues), "the last delay")
+            pool.commands[-1].signal(signal.SIGTERM)
+            pool.start("--burst")
+            pool.commands[-1].succeed(timeout=600)
+        finally:
+            for command in pool.commands:
+                command.close()
+
+        outcomes = checked_outcomes(backend, enqueued, canceled, starts)
+        store.compact()
+        assert len(queues) == 6
+        assert [one.beginning_offsets() for one in queues] == [one.end_offsets() for one in queues]
+        sizes = {one.topic: one.size_bytes for one in store.admin.partitions() if ".queue." in one.topic}
+        assert sizes == {one.name: 0 for one in queues}
+        assert not list(store.topic("django.default.unfinished").items())
+        assert store.check().ok
+    print(f"{len(enqueued)} tasks: {dict(outcomes)}, {refused} cancellations refused; killed: {dict(Counter(victims))}")
+    assert min(outcomes["canceled"], outcomes["lost attempts"], refused) > 0
