@@ -133,7 +133,7 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         store.compact()
         assert len(queues) == 6
         assert [one.beginning_offsets() for one in queues] == [one.end_offsets() for one in queues]
-        sizes = {one.topic: one.size_bytes for one in store.admin.partitions() if ".queue." in one.topic}
+        sizes = {one.topic: one.size_bytes for one in store.admin.partition_stats() if ".queue." in one.topic}
         assert sizes == {one.name: 0 for one in queues}
         assert not list(store.topic("django.default.unfinished").items())
         assert store.check().ok
