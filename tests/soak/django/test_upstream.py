@@ -226,7 +226,12 @@ class ImmediateBackend(KafkaliteBackend):
         worker.handle(Record("queue", 0, 0, 0, result.id, "", ()), self)
         return self.get_result(result.id)
 """
-DIFFERENCES: set[str] = set()
+DIFFERENCES = {
+    "test_cannot_get_result": "this backend has results",
+    "test_cannot_refresh_result": "as above",
+    "test_cannot_pass_run_after": "this backend has delays",
+    "test_throws_keyboard_interrupt": "workers ignore Ctrl-C, so only a task can have raised this, and it fails",
+}
 
 
 def test_the_cases_of_the_immediate_backend_pass_on_a_backend_that_works_at_once(source: Path, tmp_path: Path) -> None:
@@ -241,4 +246,4 @@ def test_the_cases_of_the_immediate_backend_pass_on_a_backend_that_works_at_once
         tests.wait()
     print(output := "\n".join(tests.complaints))
     assert int(re.findall(r"^Ran (\d+) tests", output, re.MULTILINE)[0]) > 2 * len(DIFFERENCES)
-    assert set(re.findall(r"^(?:FAIL|ERROR): (\w+)", output, re.MULTILINE)) == DIFFERENCES
+    assert set(re.findall(r"^(?:FAIL|ERROR): (\w+)", output, re.MULTILINE)) == DIFFERENCES.keys()
