@@ -3,7 +3,7 @@
 from django.apps import AppConfig
 
 
-class KafkaliteConfig(AppConfig):
+class KafkaliteConfig(AppConfig):  # type: ignore[misc]
     """Sets the label, which would be "django" by default."""
 
     name = "kafkalite.contrib.django"

@@ -146,7 +146,7 @@ class KafkaliteBackend(BaseTaskBackend):  # type: ignore[misc]
                 "top level of a module, and above its other decorators"
             ) from error
         args, kwargs = json_value([args, kwargs], "the arguments")
-        state = dict.fromkeys(TIMES) | {
+        state: State = dict.fromkeys(TIMES) | {
             "id": secrets.token_hex(16), "status": "READY", "path": task.module_path, "args": args, "kwargs": kwargs,
             "priority": task.priority, "queue_name": task.queue_name, "takes_context": task.takes_context,
             "run_after": task.run_after and task.run_after.isoformat(), "enqueued_at": now(),

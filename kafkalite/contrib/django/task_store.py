@@ -4,7 +4,8 @@
     PREFIX.unfinished                        the state of each READY or RUNNING task; compacted, so it never expires
     PREFIX.results                           the state of each SUCCESSFUL or FAILED task, until retention removes it
 
-The key is always the task's id. A state is a JSON object with the fields of Django's `Task` and `TaskResult`.
+The key is always the task's id, and the partition 0, so adding partitions does no harm. A state is a JSON object with
+the fields of Django's `Task` and `TaskResult`.
 
     add      -> READY                        with the record in its queue
     start    READY or RUNNING -> RUNNING     if it was RUNNING, its previous worker was lost
@@ -29,6 +30,8 @@ LEVELS: Final = ("high", "normal", "low")
 MAX_STATE_BYTES: Final = 32 << 20
 """Enough for the largest arguments, return value and errors together, so that a task can always be finished."""
 MAX_QUEUE_NAME: Final = 100
+COMPACTION_LAG_MS: Final = 60_000
+"""Most tasks are finished by then. Earlier compaction would copy their states into large batches, and slow lookups."""
 
 State = dict[str, Any]
 
@@ -59,7 +62,9 @@ class TaskStore:
         self._queues: dict[tuple[str, str], Topic[str, str]] = {}
         try:
             self.results = self._states("results")
-            self._unfinished = self._states("unfinished", cleanup_policy="compact", delete_retention_ms=0)
+            self._unfinished = self._states(
+                "unfinished", cleanup_policy="compact", delete_retention_ms=0, min_compaction_lag_ms=COMPACTION_LAG_MS
+            )
         except BaseException:
             self.store.close()
             raise
@@ -82,32 +87,33 @@ class TaskStore:
     def add(self, state: State, due: datetime | None) -> None:
         """Store a new task, and put it in its queue at the due time."""
         with self.store.transaction() as tx:
-            sent = tx.send(self._queue_of(state), state["path"], key=state["id"], deliver_at=due)
-            tx.send(self._unfinished, _encoded(state | {"schedule_id": sent.schedule_id}), key=state["id"])
+            sent = tx.send(self._queue_of(state), state["path"], key=state["id"], partition=0, deliver_at=due)
+            tx.send(self._unfinished, _encoded(state | {"schedule_id": sent.schedule_id}), key=state["id"], partition=0)
 
     def unfinished(self, task_id: str) -> Unfinished | None:
         """Look up a task that is READY or RUNNING."""
-        record = self._unfinished.get(task_id)
+        record = self._unfinished.get(task_id, partition=0)
         return None if record is None else Unfinished(json.loads(record.value), record.offset)
 
     def get(self, task_id: str) -> State | None:
         """Look up any task. A state moves only toward `results`, so this order of lookups cannot miss it."""
-        record = self._unfinished.get(task_id) or self.results.get(task_id)
+        record = self._unfinished.get(task_id, partition=0) or self.results.get(task_id, partition=0)
         return None if record is None else json.loads(record.value)
 
     def update(self, state: State, offset: int) -> int | None:
         """Replace the state that was read at an offset. Return the new offset, or None if it has changed since."""
         try:
-            return self._unfinished.append(_encoded(state), key=state["id"], expected_key_offset=offset).offset
+            stored = self._unfinished.append(_encoded(state), key=state["id"], partition=0, expected_key_offset=offset)
         except OffsetConflictError:
             return None
+        return stored.offset
 
     def finish(self, state: State, offset: int) -> bool:
         """Replace the state that was read at an offset with a final one. Return False if it has changed since."""
         try:
             with self.store.transaction() as tx:
-                tx.send(self._unfinished, None, key=state["id"], expected_key_offset=offset)
-                tx.send(self.results, _encoded(state), key=state["id"])
+                tx.send(self._unfinished, None, key=state["id"], partition=0, expected_key_offset=offset)
+                tx.send(self.results, _encoded(state), key=state["id"], partition=0)
                 if state["schedule_id"] and not state["started_at"]:
                     tx.cancel(self._queue_of(state), state["schedule_id"], missing_ok=True)
         except OffsetConflictError:
