@@ -238,8 +238,9 @@ class Acquisitions:
             self._is_write_scheduled = True
             background.after(WRITE_SECONDS, _weak_task(self._write))
 
-    def _write(self) -> None:
-        self._is_write_scheduled = False
+    def _write(self, *, is_scheduled: bool = True) -> None:
+        if is_scheduled:  # otherwise that task is still to come, and a second one would double the commits
+            self._is_write_scheduled = False
         if self._is_closed or not self.is_usable or not self._pending:
             return
         try:
@@ -316,7 +317,7 @@ class Acquisitions:
         with self._lock:
             is_ended = end_ms == self._prefetch_end_ms and self._end_prefetch()
         if is_ended:
-            self._write()
+            self._write(is_scheduled=False)
 
     def _end_prefetch(self) -> bool:
         """Return the records that are still ready, so that a slow job delays neither them nor more urgent ones.

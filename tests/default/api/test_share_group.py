@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
+from kafkalite.api.groups import acquisitions
 from kafkalite.api.groups.acquisitions import AcquisitionSizer
 from kafkalite.api.store import engine_of
 from kafkalite.errors import (
@@ -514,3 +515,19 @@ def test_end_follows_held_records_before_an_open_transaction(store: Store) -> No
         records = second.records("end")
         background.after(0.1, lambda: first.release(held))  # the clock moves only once `second` waits
         assert [record.value for record in records] == [b"held"]
+
+
+def test_returning_prefetched_records_starts_no_further_timer_for_acknowledgements(
+    open_store: OpenStore, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delays, after, seconds = [], acquisitions.background.after, 0.0
+    monkeypatch.setattr(
+        acquisitions.background, "after", lambda delay, task: (delays.append(delay), after(delay, task))
+    )
+    store = open_store(":memory:")
+    store.topic("jobs").append_many([b""] * 500)
+    with store.share_group("g", "jobs", priority=True) as group:
+        for record in group.records():
+            manual_clock.advance(duration := 0.003 if record.offset // 50 % 2 else 0.011)
+            seconds += duration
+    assert 0 < delays.count(acquisitions.WRITE_SECONDS) <= seconds / acquisitions.WRITE_SECONDS + 2
