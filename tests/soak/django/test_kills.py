@@ -12,13 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.default.contrib.django_kit import configured, errors_of, site, tasks_setting, write_project
+from tests.default.contrib.django_kit import configured, errors_of, tasks_setting, write_project
 from tests.kit import procs
 from tests.kit.forks import until
 
 # isort: split
 from kafkalite import RetryAfter
 from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
+from tests.system.contrib.django_actions import act
 
 KILLS, TASKS_PER_KILL = 50, 400
 ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "crash once": 2}
@@ -97,7 +98,7 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
     refused, victims = 0, rng.choices(["worker", "supervisor", "all"], [2, 1, 1], k=KILLS)
 
     def enqueue(action: str, delay: float | None) -> None:
-        task = site.act.using(
+        task = act.using(
             priority=rng.choice([-100, -1, 0, 0, 1, 100]), queue_name=rng.choice(["default", "mail"]),
             run_after=None if delay is None else datetime.now(UTC) + timedelta(seconds=delay),
         )  # fmt: skip

@@ -17,6 +17,7 @@ from tests.kit.replicas import replicas
 
 # isort: split
 from kafkalite.contrib.django import WorkerLostError
+from tests.system.contrib.django_actions import act
 
 
 def pool(directory: Path, *options: str) -> procs.Child:
@@ -49,8 +50,8 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
         "crash": ("FAILED", 2, [WorkerLostError] * 2),
     }
     with project(tmp_path, kind, MAX_ATTEMPTS=2) as backend:
-        results = {action: site.act.enqueue(action) for action in expected}
-        doubled, canceled = site.double.using(queue_name="mail").enqueue(21), site.act.enqueue("hang")
+        results = {action: act.enqueue(action) for action in expected}
+        doubled, canceled = site.double.using(queue_name="mail").enqueue(21), act.enqueue("hang")
         assert backend.cancel(canceled.id)
         with pool(tmp_path, "--workers", "2", "--burst") as command:
             command.succeed()
@@ -64,8 +65,8 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
 @pytest.mark.full
 def test_options_limit_the_queues_and_each_worker(tmp_path: Path) -> None:
     with project(tmp_path, MAX_ATTEMPTS=1) as backend:
-        mail = site.act.using(queue_name="mail")
-        ids = [one.id for one in (site.act.enqueue("return"), *map(mail.enqueue, ["hang", "return", "return"]))]
+        mail = act.using(queue_name="mail")
+        ids = [one.id for one in (act.enqueue("return"), *map(mail.enqueue, ["hang", "return", "return"]))]
         (tmp_path / "site_settings.py").rename(tmp_path / "other_settings.py")
         options = f"-q mail --job-timeout 3 --max-jobs 1 --burst -v 0 --settings other_settings --pythonpath {tmp_path}"
         with procs.Child([sys.executable, "-m", "django", "kafkalite_worker", *options.split()]) as command:
@@ -80,7 +81,7 @@ ENQUEUE_LATER = """
 import django
 from datetime import UTC, datetime, timedelta
 django.setup()
-from tests.default.contrib.django_site import act
+from tests.system.contrib.django_actions import act
 print(act.using(queue_name="mail", run_after=datetime.now(UTC) + timedelta(seconds=2)).enqueue("return").id)
 """
 
@@ -105,5 +106,5 @@ def test_a_new_worker_uses_the_store_of_its_pool_after_the_settings_have_changed
     with project(tmp_path) as backend, pool(tmp_path) as command:
         until(lambda: "is running" in "".join(command.complaints), "the worker")
         write_project(tmp_path, tasks_setting(tmp_path / "another store.klite"))
-        task_id = site.act.enqueue("crash once").id
+        task_id = act.enqueue("crash once").id
         until(lambda: backend.get_result(task_id).status == "SUCCESSFUL", "the second attempt")
