@@ -27,6 +27,7 @@ SESSION = re.compile(r"^\.\. code-block:: pycon\n\n((?: {4}.*\n|\n)+)", re.MULTI
 SERVERS = {
     "gunicorn": "gunicorn wsgi -b {address} -w 2",
     "gunicorn, preloaded": "gunicorn wsgi -b {address} -w 2 --preload --threads 4",
+    "gunicorn, gevent": "gunicorn wsgi -b {address} -w 2 -k gevent",
     "uwsgi": "uwsgi --http-socket {address} --home {home} --wsgi-file wsgi.py -p 2",
     "uwsgi, threads": "uwsgi --http-socket {address} --home {home} --wsgi-file wsgi.py -p 2 --master --threads 4",
     "uwsgi, lazy": "uwsgi --http-socket {address} --home {home} --wsgi-file wsgi.py -p 2 --master --lazy-apps",
