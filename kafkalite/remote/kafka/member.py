@@ -34,6 +34,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import log
+from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
 from kafkalite.remote.connection import MIN_TIMEOUT
 from kafkalite.remote.failure import client_code, code_of, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
@@ -117,7 +118,7 @@ class KafkaMember:
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
-        self._consumer: Any = _new_consumer(cluster, group_id, settings, protocol_settings)
+        self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
         self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
@@ -568,6 +569,10 @@ class KafkaMember:
         (found,) = self._committed_offsets([partition], CALL_SECONDS)
         return found.offset if found.offset >= 0 else None
 
+    def committed_metadata(self, partition: PartitionKey) -> tuple[int, str]:
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        return found.offset, found.metadata or ""
+
     def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
         """Look up the group's offsets, which are negative where it has none."""
         partitions = [TopicPartition(*key) for key in keys]
@@ -591,16 +596,17 @@ class KafkaMember:
         return self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
 
 
-def _new_consumer(
-    cluster: KafkaCluster, group_id: str, settings: Mapping[str, Any], protocol_settings: dict[str, Any]
-) -> ConsumerClient:
+def _new_consumer(cluster: KafkaCluster, config: MemberConfig, protocol_settings: dict[str, Any]) -> ConsumerClient:
+    settings = config.settings
     values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
     if settings["group_instance_id"] is not None:
         values["group_instance_id"] = settings["group_instance_id"]
+    if config.is_worker:
+        values["client_software_name"] = WORKER_SOFTWARE
     poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
     return cluster.client(
         ConsumerClient,
-        group_id=group_id,
+        group_id=config.group_id,
         enable_auto_commit=False,
         enable_partition_eof=True,
         auto_offset_reset=settings["auto_offset_reset"],
