@@ -118,23 +118,24 @@ class Engine:
         self._flush_guard = FailureGuard(f"flushing {self.place.path}")
         self._prepare_is_due = False
         self._needs_flush = False
-        self._needs_reopening = False
         self._armed = opened.page.armed
         self._schedule_changes = opened.page.schedule_changes
         self._known_schedule_changes = self._schedule_changes[0]
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
         lifecycle.register_lock(self._taking_checkpoint)
-        self._is_ready = not opened.is_read_only
         if not opened.is_read_only:
-            self.space = Space(self.current_location, self.settings, self.journal.segments, self.index, opened.page)
+            settings = partial(_settings_in, self.index)  # `self.settings` would start to reopen the store again
+            self.space = Space(self.current_location, settings, self.journal.segments, self.index, opened.page)
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
                 self.index, self.journal, self.locks, opened.page,
                 lambda: opening.mark_failed(self.place, self._opened.fd),
             )  # fmt: skip
-            if opened.superblock.copy:
-                self.follow()
+        # Only now: the other threads of a forked child read these without a lock.
+        self._needs_reopening, self._is_ready = False, not opened.is_read_only
+        if opened.superblock.copy and not opened.is_read_only:
+            self.follow()
 
     # Committing
 
@@ -603,13 +604,13 @@ class Engine:
                 if self._needs_reopening:
                     self._refuse_moved()
                     opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
+                    self._topics, self._recent_epoch = TopicStates(), -1
                     try:
                         self._attach(opened)
                     except BaseException:
                         self._needs_reopening = True
                         opening.close_unused(opened)
                         raise
-                    self._topics, self._recent_epoch = TopicStates(), -1
                     self._known_schedule_changes = -1  # a child has not inherited its parent's timer
                     self.hooks.on_reopen()
 
@@ -727,8 +728,8 @@ class Engine:
 
     def settings(self) -> dict[str, Any]:
         """Return the store's current settings."""
-        with self.reading, self.snapshot() as transaction:
-            return config.defaults("store") | (index.fact(transaction, "store") or {})
+        self.check_open()
+        return _settings_in(self.index)
 
     # Closing
 
@@ -855,6 +856,11 @@ def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
                 f"{name}={value!r} was passed, but the store {engine.place.path} has {has[name]!r}: omit it, or "
                 f"change it for all processes with store.alter({name}={value!r})"
             )
+
+
+def _settings_in(environment: index.Index) -> dict[str, Any]:
+    with environment.reading, environment.snapshot() as transaction:
+        return config.defaults("store") | (index.fact(transaction, "store") or {})
 
 
 def _before_fork() -> None:

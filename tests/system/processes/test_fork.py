@@ -10,7 +10,7 @@ import re
 import signal
 import threading
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ForkedError, KafkaliteError, StoreBusyError
+from kafkalite.storage import engine
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
@@ -106,6 +107,28 @@ def test_forked_while_threads_write_and_read(fork: Fork, place: Path, tmp_path: 
     assert found == sorted(found)
     assert len(found) == FORKS
     assert prove(fork, place, tmp_path).acknowledged > 5 * FORKS
+
+
+def append_while_another_thread_reopens(topic: kafkalite.Topic[Any, Any], part: str) -> list[int]:
+    """Start a second thread's append just before the first thread replaces one part of the parent's engine."""
+    create, pool, second = getattr(engine, part), ThreadPoolExecutor(1), []
+
+    def delayed(*arguments: Any) -> Any:
+        second.append(pool.submit(topic.append, b"second"))
+        wait(second, timeout=0.2)  # it has to wait for this thread
+        return create(*arguments)
+
+    setattr(engine, part, delayed)
+    return sorted([topic.append(b"first").offset, second[0].result().offset])
+
+
+@pytest.mark.parametrize("part", ["Wakeup", "Space", "Committer", "Flusher"])
+def test_threads_of_a_child_wait_until_the_store_is_reopened(fork: Fork, place: Path, part: str) -> None:
+    def parent() -> list[int]:
+        with kafkalite.connect(place) as store:
+            return in_child(append_while_another_thread_reopens, store.topic("jobs"), part)
+
+    assert fork(parent).result() == [0, 1]
 
 
 # What belongs to the parent
