@@ -19,8 +19,7 @@ def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) ->
             assert store.check().ok
 
 
-@pytest.mark.needs("redis-server")
-@pytest.mark.parametrize("django", [False, True])
+@pytest.mark.parametrize("django", [pytest.param(False, marks=pytest.mark.needs("redis-server")), True])
 def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, django: bool) -> None:
     mark, measured = (jobs.DJANGO_MARK, queues.DJANGO_QUEUES) if django else (jobs.MARK, queues.QUEUES)
     page, stores = tmp_path / "page.md", tmp_path / "stores"

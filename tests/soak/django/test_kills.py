@@ -24,6 +24,8 @@ from tests.system.contrib.django_actions import act
 KILLS, TASKS_PER_KILL = 50, 400
 ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "crash once": 2}
 """With their weights."""
+BYTES_BETWEEN_KILLS = 3000
+"""About 100 starts. Killing at the first start would always hit the same redelivered task, until it has failed."""
 
 
 class Pool:
@@ -32,6 +34,7 @@ class Pool:
     def __init__(self, directory: Path, starts: procs.AckFile) -> None:
         self._directory = directory
         self._starts = starts
+        self._size_at_kill = 0
         self.commands: list[procs.Child] = []
         self.start()
 
@@ -40,15 +43,16 @@ class Pool:
         self.commands.append(procs.Child(command, cwd=self._directory))
 
     def last_worker(self) -> int | None:
-        """Return the process that started the most recent task, if it is a worker of the current pool."""
+        """Return the process that started the most recent task, if it is in the current pool and a kill is due."""
         with contextlib.suppress(OSError, IndexError), self._starts.path.open("rb") as file:
-            file.seek(-200, os.SEEK_END)
+            if file.seek(-200, os.SEEK_END) < self._size_at_kill + BYTES_BETWEEN_KILLS:
+                return None
             pid = next(procs.whole_lines(file.read().rpartition(b"\n")[2]), ())[2]
             return pid if os.getpgid(pid) == self.commands[-1].pid else None
         return None
 
     def kill(self, victim: str) -> bool:
-        """Kill a worker, the supervisor, or all of them. Return False if no worker has started a task yet."""
+        """Kill a worker, the supervisor, or all of them. Return False if it is too early."""
         if (pid := self.last_worker()) is None:
             return False
         supervisor = self.commands[-1].pid
@@ -56,6 +60,7 @@ class Pool:
             os.kill({"worker": pid, "supervisor": supervisor, "all": -supervisor}[victim], signal.SIGKILL)
         except ProcessLookupError:  # a task has just killed it
             return False
+        self._size_at_kill = self._starts.path.stat().st_size
         if victim != "worker":
             self.start()
         return True
@@ -118,7 +123,8 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
                         else:
                             refused += 1
                 while not pool.kill(victim):
-                    enqueue("slow", None)
+                    for _ in range(10):
+                        enqueue("slow", None)
                     with contextlib.suppress(AssertionError):
                         until(pool.last_worker, "a worker", timeout=0.2)
             queues = [store.topic(name) for name in store.topics() if ".queue." in name]
