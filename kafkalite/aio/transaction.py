@@ -321,7 +321,7 @@ class Transaction:
 
         Args:
             topic: A topic handle, or the name of an existing topic.
-            schedule_id: The record's id. This transaction may have scheduled it.
+            schedule_id: The record's id. This transaction may have scheduled it, unless it was due at once.
             missing_ok: Whether to commit even if the record was delivered or canceled first. By default, the commit
                 then raises `NotScheduledError`, and stores nothing.
 

@@ -17,7 +17,7 @@ from kafkalite.api.workers.messages import LETTERS, Job, position_text
 from kafkalite.backend import AcknowledgeType, Backend, ShareConfig
 from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable
-from kafkalite.model import Record, ShareRecord
+from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kafkalite.api.share_group import ShareGroup
 
 TOPIC_SECONDS: Final = 0.5
-"""How often to look for a topic that does not exist yet."""
+"""How often to look for a topic that does not exist yet, or for the end of an open transaction."""
 
 
 def with_current_topics(config: ShareConfig, backend: Backend) -> ShareConfig:
@@ -80,7 +80,9 @@ class ShareWork:
                 count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
                 try:
                     if not acquisitions.fetch(count, self._job.ends, Deadline(None if may_wait else 0)):
-                        break
+                        if not may_wait or self._link.is_stopping or self._is_finished():
+                            break
+                        clock.sleep(TOPIC_SECONDS)
                 except UnknownTopicError as error:
                     self._link.log(logging.WARNING, f"leaving the group: {error}")
                     self._link.stop()
@@ -89,6 +91,14 @@ class ShareWork:
             else:
                 self._reject(item.record, undecodable(item.error))
         return None
+
+    def _is_finished(self) -> bool:
+        """Return whether no record is left before the ends. An iteration ends at a Kafka client's open transaction."""
+        ends = self._job.ends or {}
+        return all(
+            one["start offset"] >= ends.get(TopicPartition(one["topic"], one["partition"]), 0)
+            for one in self._acquisitions.member.describe()
+        )
 
     def _attempt(self, record: ShareRecord[Any, Any]) -> Attempt:
         link = self._link

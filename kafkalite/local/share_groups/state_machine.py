@@ -455,8 +455,8 @@ class SharePartition:
                 self.spans[at] = _after(span, Trigger.EXHAUST)
 
     def max_shared_deliveries(self, *, is_client: bool) -> int:
-        """Return how often a record is delivered together with any others."""
-        return max(2, (self.max_delivery_count + 1) // 2) if is_client else 1
+        """Return how often a record is delivered together with any others. For a member, never in its last delivery."""
+        return max(2, (self.max_delivery_count + 1) // 2) if is_client else min(1, self.max_delivery_count - 1)
 
     def _isolated_count(self, span: RecordSpan, event: Acquire) -> int:
         """Return how many records of a span are acquired without any others, or 0 if it need not be isolated.
@@ -472,7 +472,7 @@ class SharePartition:
         return max(1, (last - first + 1) >> excess)
 
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
-        left = event.max_records if self.max_delivery_count > 1 or event.is_client else min(1, event.max_records)
+        left = event.max_records
         until_ms = now_ms + self.acquire_timeout_ms
         end = event.end_offset if left > 0 else 0
         if self._has_room():

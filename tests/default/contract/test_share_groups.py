@@ -301,3 +301,13 @@ def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: st
                 assert await asyncio.wait_for(group.poll(timeout=0.01), PATIENCE) == []
 
     asyncio.run(main())
+
+
+@not_on_kafka
+def test_a_member_holds_one_record_at_a_time_if_there_is_no_second_delivery(store: Store) -> None:
+    """Otherwise a crash would archive records that never started."""
+    topics = [store.topic(name, partitions=3) for name in "ab"]
+    for number in range(12):
+        topics[number % 2].append(b"job", partition=number % 3)
+    with store.share_group("g", topics, max_delivery_count=1) as group:
+        assert [len(group.poll(timeout=PATIENCE)) for _ in range(12)] == [1] * 12

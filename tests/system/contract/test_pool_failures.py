@@ -259,6 +259,31 @@ def test_a_burst_ends_at_the_marker_of_a_transaction(store: kafkalite.Store, tar
     assert values("handled")[0] == "a"
 
 
+@only("served")
+@both_kinds
+def test_a_burst_waits_for_records_after_an_open_transaction(
+    store: kafkalite.Store, target: str, is_queue: bool
+) -> None:
+    from confluent_kafka import Producer
+
+    jobs = fill(store, [b"a"])
+    producer = Producer({"bootstrap.servers": target.removeprefix("kafka://"), "transactional.id": "t"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("jobs", b"aborted")
+    producer.flush()
+    jobs.append(b"b")
+    rounds = []
+
+    def watch(status: pool.PoolStatus) -> None:
+        rounds.append(status.handled)
+        if rounds.count(1) == 4:
+            producer.abort_transaction()
+
+    run(store, handlers.blocking, is_queue=is_queue, dead_letter=None, watch=watch)
+    assert values("handled") == ["a", "b"]
+
+
 # Children of a handler
 
 
