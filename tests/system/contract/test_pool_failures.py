@@ -277,7 +277,7 @@ def test_a_burst_waits_for_records_after_an_open_transaction(
 
     def watch(status: pool.PoolStatus) -> None:
         rounds.append(status.handled)
-        if rounds.count(1) == 4:
+        if rounds.count(1) == 4 and status.handled == 1:
             producer.abort_transaction()
 
     run(store, handlers.blocking, is_queue=is_queue, dead_letter=None, watch=watch)
