@@ -8,7 +8,7 @@ that delay with each crash, up to 10 s. A worker that ran for a long time resets
     first SIGTERM or Ctrl-C, `group.stop()`    workers finish their in-flight records and leave; `run` returns
     second SIGTERM or Ctrl-C                   workers are killed; their in-flight records are delivered again
     no attempts left, and on_error="raise"     workers finish, and `run` raises a `WorkerError` that names the record
-    a worker fails to start three times        the same
+    a worker fails to start three times        the same, if none has joined the group yet, or with until="end"
     a worker's lifespan raises                 the same, at once
     the supervisor is killed                   workers see their pipes close, finish and leave; the `reaper` kills those
                                                that exceed `job_timeout` or `ORPHAN_SECONDS`
@@ -436,6 +436,8 @@ class _Pool:
         """Whether any worker has imported the main module."""
         self._failure: WorkerError | None = None
         self._has_reached_end = False
+        self._has_joined = False
+        """Whether any worker has joined the group. After that, a service outlasts an outage of its server."""
         self._serial: set[RecordPosition] = set()
         """The pool runs one record at a time until these are finished."""
         self._serial_at = 0.0
@@ -627,6 +629,7 @@ class _Pool:
             case Imported():
                 self._is_importable = True
             case Ready():
+                self._has_joined = True
                 slot.is_ready, slot.failed_starts = True, 0
                 _log.info("worker %d is running (process %d)", slot.number, slot.process.pid)
             case Joined(member_id=member_id):
@@ -691,7 +694,7 @@ class _Pool:
             return
         slot.crashes = 1 if lived > STABLE_SECONDS or timed_out else slot.crashes + 1
         slot.restarts += 1
-        if not slot.is_ready:
+        if not slot.is_ready and not (self._has_joined and self._job.ends is None):
             slot.failed_starts += 1
             if slot.failed_starts >= MAX_FAILED_STARTS:
                 text = f"{what} {MAX_FAILED_STARTS} times before it joined its group. See its output for the reason"

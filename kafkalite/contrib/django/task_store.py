@@ -91,9 +91,12 @@ class TaskStore:
             tx.send(self._unfinished, _encoded(state | {"schedule_id": sent.schedule_id}), key=state["id"], partition=0)
 
     def unfinished(self, task_id: str) -> Unfinished | None:
-        """Look up a task that is READY or RUNNING."""
-        record = self._unfinished.get(task_id, partition=0)
-        return None if record is None else Unfinished(json.loads(record.value), record.offset)
+        """Look up a task that is READY or RUNNING. Raises `ValueError` if its record is not a task's state."""
+        if (record := self._unfinished.get(task_id, partition=0)) is None:
+            return None
+        if not isinstance(state := json.loads(record.value), dict) or state.get("id") != task_id:
+            raise ValueError(f"offset {record.offset} of topic {record.topic!r} is not the state of task {task_id}")
+        return Unfinished(state, record.offset)
 
     def get(self, task_id: str) -> State | None:
         """Look up any task. A state moves only toward `results`, so this order of lookups cannot miss it."""

@@ -14,8 +14,9 @@ from typing import Any, Final
 import django
 from django.conf import settings
 from django.db import close_old_connections, connections, reset_queries
+from django.utils import timezone, translation
 
-from kafkalite import Defer, RetryAfter, ShareGroup, ShareRecord
+from kafkalite import Defer, DoNotRetry, RetryAfter, ShareGroup, ShareRecord
 from kafkalite.contrib.django.backend import KafkaliteBackend, failed, json_value, now, with_error
 from kafkalite.contrib.django.compat import base, signals
 from kafkalite.contrib.django.errors import WorkerLostError
@@ -55,10 +56,16 @@ def handle(record: ShareRecord[str, str], backend: KafkaliteBackend) -> None:
     reset_queries()
     close_old_connections()
     try:
-        if started := _start(backend, record.key):
+        try:
+            started = _start(backend, record.key or "")
+        except (ValueError, KeyError, TypeError) as error:  # someone else has written to the backend's topics
+            raise DoNotRetry(f"the state of task {record.key!r} is not valid") from error
+        if started:
             _run(backend, started)
     finally:
         close_old_connections()
+        translation.deactivate()
+        timezone.deactivate()
 
 
 def _start(backend: KafkaliteBackend, task_id: Any) -> Unfinished | None:
@@ -88,7 +95,7 @@ def _start(backend: KafkaliteBackend, task_id: Any) -> Unfinished | None:
 
 def _run(backend: KafkaliteBackend, started: Unfinished) -> None:
     """Call a task, and store its outcome. The pool delays the record of a task that raises `Defer` or `RetryAfter`."""
-    state, offset = started
+    (state, offset), pid = started, os.getpid()
     try:
         result = backend.result_of(state)
         signals.task_started.send(type(backend), task_result=result)
@@ -98,6 +105,8 @@ def _run(backend: KafkaliteBackend, started: Unfinished) -> None:
         backend.task_store.update(state | {"status": "READY", "worker_ids": state["worker_ids"][:-1]}, offset)
         raise
     except BaseException as error:  # as in Django's own backend, `sys.exit()` fails only the task
+        if os.getpid() != pid:  # it ends a child that the task has forked
+            raise
         if isinstance(error, RetryAfter) and len(state["worker_ids"]) < backend.max_attempts:
             backend.task_store.update(with_error(state, error) | {"status": "READY"}, offset)
             raise

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -490,3 +491,39 @@ def test_the_command_refuses_what_it_cannot_run(store: kafkalite.Store, monkeypa
         ({"default": {"BACKEND": f"{compat.PACKAGE}.backends.dummy.DummyBackend"}}, "", "not a KafkaliteBackend"),
     ]
     check_each(rows, check)
+
+
+@pytest.mark.parametrize("state", [b"{", b"[]", b'{"id": "other"}', b'{"id": "%s"}' % (b"0" * 32)])
+def test_a_record_that_is_not_a_task_is_not_retried(local: Any, store: kafkalite.Store, state: bytes) -> None:
+    result = site.note.enqueue(1)
+    store.topic("django.default.queue.default.normal").append(b"no key")
+    assert finished(local, result).status == "SUCCESSFUL"
+    store.topic("django.default.unfinished").append(state, key=b"0" * 32)
+    with pytest.raises(kafkalite.DoNotRetry):
+        worker.handle(kafkalite.Record("queue", 0, 0, 0, "0" * 32, "", ()), local)
+    with pytest.raises((ValueError, KeyError)):
+        local.cancel("0" * 32)
+
+
+def test_the_language_and_time_zone_end_with_their_task(local: Any) -> None:
+    from django.utils import timezone, translation
+
+    def current(_: object) -> list[str]:
+        return [translation.get_language(), timezone.get_current_timezone_name()]
+
+    site.during += [current, lambda _: [translation.activate("de"), timezone.activate("Asia/Tokyo")], current]
+    first, _, last = (site.scripted.enqueue() for _ in range(3))
+    assert finished(local, first).return_value == finished(local, last).return_value
+
+
+def test_the_exit_of_a_forked_child_does_not_fail_its_task(local: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def as_child(_: object) -> None:
+        monkeypatch.setattr(worker, "os", SimpleNamespace(getpid=lambda: -1))
+        sys.exit(0)
+
+    site.during.append(as_child)
+    result = site.scripted.enqueue()
+    with pytest.raises(SystemExit):
+        deliver(local, result)
+    result.refresh()
+    assert result.status == "RUNNING"

@@ -75,6 +75,13 @@ def test_a_deferred_record_uses_no_attempt(store: kafkalite.Store, is_queue: boo
 
 
 @not_on_clusters
+def test_a_running_pool_outlasts_workers_that_cannot_join(store: kafkalite.Store) -> None:
+    jobs = fill(store, [b"a", b"b"])
+    with running(store.share_group("g", jobs), handlers.blocking, lifespan=handlers.outage, max_jobs=1):
+        until(lambda: values("handled") == ["a", "b"])
+
+
+@not_on_clusters
 @both_kinds
 def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
     store.topic("dead")

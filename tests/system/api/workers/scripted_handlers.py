@@ -127,6 +127,14 @@ def failing_startup() -> Iterator[None]:
     yield
 
 
+def outage() -> Iterator[None]:
+    """The second to fourth workers exit before they join the group, as when they cannot reach the server."""
+    _note("opened", "outage")
+    if 2 <= len(values("opened")) <= 4:
+        os._exit(1)
+    yield
+
+
 def failing_shutdown() -> Iterator[None]:
     yield
     raise ConnectionError("not flushed")
