@@ -138,7 +138,13 @@ def test_async_calls_and_an_async_task(backend: Any) -> None:
     asyncio.run(main())
 
 
-def test_every_kind_of_failure_is_final_and_logged(backend: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_every_kind_of_failure_is_final_and_logged(
+    backend: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    logger = logging.getLogger(compat.PACKAGE)  # pytest-xdist cannot send a report that has a surrogate
+    monkeypatch.setattr(logger, "handlers", [caplog.handler])
+    monkeypatch.setattr(logger, "propagate", False)
+
     def check(function: Any, expected: type[BaseException]) -> None:
         site.during[:] = [function]
         result = finished(backend, site.scripted.enqueue())
