@@ -113,7 +113,7 @@ def forget(store: kafkalite.Store, crash: Crash) -> None:
     known = heartbeat_service(engine_of(store))
     abandon(store)
     known._members.clear()
-    for group in [one for one in gc.get_objects() if isinstance(one, kafkalite.ConsumerGroup)]:
+    for group in [one for one in gc.get_objects() if issubclass(type(one), kafkalite.ConsumerGroup)]:
         if engine_of(group._store) is engine_of(store):
             group._member = None
     if crash.struck:
