@@ -16,7 +16,7 @@ from django.conf import settings
 from django.db import close_old_connections, connections, reset_queries
 from django.utils import timezone, translation
 
-from kafkalite import Defer, DoNotRetry, RetryAfter, ShareGroup, ShareRecord
+from kafkalite import Defer, DoNotRetry, KafkaliteError, RetryAfter, ShareGroup, ShareRecord
 from kafkalite.contrib.django.backend import KafkaliteBackend, failed, json_value, now, with_error
 from kafkalite.contrib.django.compat import base, signals
 from kafkalite.contrib.django.errors import WorkerLostError
@@ -58,6 +58,8 @@ def handle(record: ShareRecord[str, str], backend: KafkaliteBackend) -> None:
     try:
         try:
             started = _start(backend, record.key or "")
+        except KafkaliteError:  # some are also a `ValueError`, but the task must be delivered again
+            raise
         except (ValueError, KeyError, TypeError) as error:  # someone else has written to the backend's topics
             raise DoNotRetry(f"the state of task {record.key!r} is not valid") from error
         if started:

@@ -533,3 +533,13 @@ def test_the_exit_of_a_forked_child_does_not_fail_its_task(local: Any, monkeypat
         deliver(local, result)
     result.refresh()
     assert result.status == "RUNNING"
+
+
+def test_an_error_of_the_store_is_not_taken_for_an_invalid_state(local: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some are also a `ValueError`. If the pool discarded the record, its task would remain READY forever."""
+    result = site.note.enqueue()
+    with monkeypatch.context() as patch:
+        patch.setattr(TaskStore, "update", lambda *_: raising(ClosedError("closed"))(None))
+        with pytest.raises(ClosedError):
+            deliver(local, result)
+    assert finished(local, result).status == "SUCCESSFUL"
