@@ -94,10 +94,12 @@ class ShareWork:
 
     def _is_finished(self) -> bool:
         """Return whether no record is left before the ends. An iteration ends at a Kafka client's open transaction."""
-        ends = self._job.ends or {}
+        member, ends = self._acquisitions.member, self._job.ends or {}
+        # A topic may have been replaced by a shorter one.
+        left = {name: min(end, ends.get(name, 0)) for name, end in member.end_offsets().items()}
         return all(
-            one["start offset"] >= ends.get(TopicPartition(one["topic"], one["partition"]), 0)
-            for one in self._acquisitions.member.describe()
+            one["start offset"] >= left.get(TopicPartition(one["topic"], one["partition"]), 0)
+            for one in member.describe()
         )
 
     def _attempt(self, record: ShareRecord[Any, Any]) -> Attempt:

@@ -284,6 +284,27 @@ def test_a_burst_waits_for_records_after_an_open_transaction(
     assert values("handled") == ["a", "b"]
 
 
+@only("file")
+def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkalite.Store) -> None:
+    fill(store, [b"old"] * 3)
+    start = pool._Pool._start
+
+    def replace_first(self: Any, slot: Any) -> None:
+        store.delete_topic("jobs")
+        fill(store, [b"a"])
+        start(self, slot)
+
+    deadline = clock.Deadline(30)
+
+    def watch(_: pool.PoolStatus) -> None:
+        assert not deadline.passed(), "the pool waits for offsets that the new topic does not have"
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pool._Pool, "_start", replace_first)
+        run(store, handlers.blocking, is_queue=True, dead_letter=None, watch=watch)
+    assert values("handled") == ["a"]
+
+
 # Children of a handler
 
 
