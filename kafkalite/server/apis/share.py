@@ -1,4 +1,4 @@
-"""Share, version 1: runs a `LocalShareMember` for a client of kafkalite.
+"""Share, versions 0 and 1: runs a `LocalShareMember` for a client of kafkalite.
 
 A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
@@ -248,7 +248,7 @@ def _partition_state(state: Mapping[str, Any]) -> PartitionState:
 ENDPOINT = Endpoint(
     SHARE,
     share,
-    versions=(1, 1),
+    versions=(0, 1),
     permissions={"GROUP": "READ", "TOPIC": "READ"},
     limits=Limits(COMMITS),
     quota=CONSUMER,
