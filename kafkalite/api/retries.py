@@ -94,16 +94,22 @@ def _from_header(name: str, text: str) -> float:
     return when.replace(tzinfo=when.tzinfo or UTC).timestamp() - clock.now_ms() / 1000
 
 
-def _seconds(name: str, delay: float | timedelta | str) -> float:
-    given = _from_header(name, delay) if isinstance(delay, str) else delay
-    seconds = given.total_seconds() if isinstance(given, timedelta) else given
-    if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
-        seconds = 0
-    _check(name, seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
-    return seconds
+class _Delay(Exception):  # noqa: N818  (an instruction, like StopIteration)
+    def __init__(self, delay: float | timedelta | str) -> None:
+        name = f"{type(self).__name__}'s delay"
+        given = _from_header(name, delay) if isinstance(delay, str) else delay
+        seconds = given.total_seconds() if isinstance(given, timedelta) else given
+        if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
+            seconds = 0
+        _check(name, seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
+        super().__init__(seconds)
+        self.seconds: float = seconds
+
+    def __str__(self) -> str:
+        return f"{self.seconds:g} s"
 
 
-class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
+class RetryAfter(_Delay):
     """Raise this in a pool's handler to choose the delay before the record's next attempt.
 
     It uses up an attempt like any other exception; `Defer` does not. `Backoff` neither limits nor varies the delay.
@@ -119,15 +125,8 @@ class RetryAfter(Exception):  # noqa: N818  (an instruction, like StopIteration)
         ConfigError: The delay is not valid.
     """
 
-    def __init__(self, delay: float | timedelta | str) -> None:
-        self.seconds: float = _seconds("RetryAfter's delay", delay)
-        super().__init__(self.seconds)
 
-    def __str__(self) -> str:
-        return f"{self.seconds:g} s"
-
-
-class Defer(Exception):  # noqa: N818  (as above)
+class Defer(_Delay):
     """Raise this in a pool's handler to get the record again later, without using up an attempt.
 
     It means "not now", as when a rate limit is reached, and is not logged as a failure. A record can be deferred any
@@ -143,13 +142,6 @@ class Defer(Exception):  # noqa: N818  (as above)
     Raises:
         ConfigError: The delay is not valid.
     """
-
-    def __init__(self, delay: float | timedelta | str) -> None:
-        self.seconds: float = _seconds("Defer's delay", delay)
-        super().__init__(self.seconds)
-
-    def __str__(self) -> str:
-        return f"{self.seconds:g} s"
 
 
 class DoNotRetry(Exception):  # noqa: N818  (as above)
