@@ -177,6 +177,8 @@ _ROWS: Final = (
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
             "How long compaction keeps a tombstone: a record with a null value, which deletes its key.",
             broker_name="log.cleaner.delete.retention.ms", is_mirrored=True),
+    Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX),
+            "Topics have no segments. Any value makes the cleaner check a compacted topic every 15 seconds."),
     Setting("topic", "max_message_bytes", int, MIB, (0, INT32_MAX),
             "Maximum size of one record: key, value and headers. No record can exceed 512 MiB.",
             broker_name="message.max.bytes", is_public=True),
@@ -299,6 +301,8 @@ _ROWS: Final = (
             "Whether a topic is created when a Kafka client first requests it."),
     Setting("server", "num_partitions", int, 1, (1, 1_000_000),
             "Number of partitions of an automatically created topic."),
+    Setting("server", "node_id", int, 1, (0, INT32_MAX),
+            "The broker's id. The hosts of a replicated store choose their own."),
     Setting("server", "advertised_listeners", str | None, None, (),
             "`host:port` at which clients reach the server, if it differs from the listen address."),
     Setting("server", "group_initial_rebalance_delay_ms", int, 0, (0, INT64_MAX >> 24),
@@ -380,7 +384,6 @@ _WITHOUT_EFFECT: Final = (
     Setting("topic", "segment_index_bytes", int, 10 * MIB, (4, INT32_MAX), NO_EFFECT,
             broker_name="log.index.size.max.bytes"),
     Setting("topic", "segment_jitter_ms", int, 0, (0, INT64_MAX), NO_EFFECT),
-    Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX), NO_EFFECT),
     Setting("topic", "unclean_leader_election_enable", bool, False, (), NO_EFFECT,
             broker_name="unclean.leader.election.enable"),
     Setting("group_config", "consumer_assignment_interval_ms", int, 1000, (0, 15_000), NO_EFFECT),
@@ -428,6 +431,7 @@ class TopicSettings(TypedDict, total=False):
     min_compaction_lag_ms: int
     max_compaction_lag_ms: int
     delete_retention_ms: int
+    segment_ms: int
     max_message_bytes: int
     message_timestamp_type: Literal["CreateTime", "LogAppendTime"]
     compression_type: Literal["producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"]
@@ -499,6 +503,7 @@ class ServerSettings(TypedDict, total=False):
 
     auto_create_topics_enable: bool
     num_partitions: int
+    node_id: int
     advertised_listeners: str | None
     group_initial_rebalance_delay_ms: int
     group_share_record_lock_duration_ms: int

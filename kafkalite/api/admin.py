@@ -62,6 +62,7 @@ class Admin:
 
         Raises:
             ConfigError: The name or password is invalid.
+            InvalidRequestError: This would be a server's first user, and lock out this connection. Add it on the file.
         """
         from kafkalite.common.credentials import check_password, check_user_name
 
@@ -81,6 +82,7 @@ class Admin:
 
         Raises:
             ConfigError: The user does not exist.
+            InvalidRequestError: This connection to a server has logged in as that user.
         """
         from kafkalite.common.credentials import check_user_name
 

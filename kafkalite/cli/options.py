@@ -36,7 +36,7 @@ _CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def store_argument(command: F, *, allows_url: bool = False) -> F:
+def store_argument(command: F, *, allows_url: bool = False, allows_memory: bool = False) -> F:
     """Add `store: str`, from the first argument, `--store` or the environment; see `kafkalite.cli.command`.
 
     The command must be a `StoreCommand`. Declare its other arguments below this decorator.
@@ -48,7 +48,7 @@ def store_argument(command: F, *, allows_url: bool = False) -> F:
         if store and store_named and store != store_named and source is ParameterSource.COMMANDLINE:
             first, second = (without_login(one) if ":" in one else one for one in (store, store_named))
             raise click.UsageError(f"two stores were specified, {first!r} and --store {second!r}: omit one")
-        return command(*args, store=_given(store or store_named, allows_url=allows_url), **kwargs)
+        return command(*args, store=_given(store or store_named, allows_url, allows_memory), **kwargs)
 
     argument = click.argument(ARGUMENT, required=False, type=click.Path())
     option = click.option(
@@ -81,12 +81,12 @@ def is_url(store: str) -> bool:
     return store.startswith("kafka://")
 
 
-def _given(store: str | None, *, allows_url: bool) -> str:
+def _given(store: str | None, allows_url: bool, allows_memory: bool) -> str:
     if not store:
         raise click.UsageError(
             f"no store was specified: pass its path as the first argument, such as shop.klite, or set {ENVIRONMENT}"
         )
-    if store == ":memory:":
+    if store == ":memory:" and not allows_memory:
         raise click.UsageError("':memory:' is a store inside one process: pass a file, for example in /dev/shm")
     if is_url(store) and without_login(store) != store:  # before any message can quote it
         raise click.UsageError(

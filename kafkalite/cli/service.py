@@ -122,10 +122,10 @@ def monitoring(
     tls: ssl.SSLContext | None,
     state: "Callable[[], BrokerState]",
     settings: Mapping[str, str],
-) -> Iterator[None]:
-    """Serve probes and metrics during the block, if there is a port."""
+) -> Iterator[str | None]:
+    """Serve probes and metrics during the block, if there is a port. Yield the URL of the metrics."""
     if port is None:
-        yield
+        yield None
         return
     try:
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
@@ -138,7 +138,7 @@ def monitoring(
         raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --http-port") from error
     with contextlib.closing(server):
         output.print_message(f"/healthz, /readyz and /metrics are at {server.url}")
-        yield
+        yield f"{server.url}/metrics"
 
 
 def query_runner_class() -> "type[QueryRunner]":

@@ -17,6 +17,9 @@ MAX_PARTITIONS: Final = 1_000_000
 MAX_CACHED_TOPICS: Final = 4096
 """The number of topics that a process remembers although nothing uses them."""
 _APPEND_RULES: Final = frozenset(name for name, row in config.SETTINGS["topic"].items() if row.is_append_rule)
+_COMPACTION_TUNING: Final = frozenset(
+    ("min_cleanable_dirty_ratio", "min_compaction_lag_ms", "max_compaction_lag_ms", "delete_retention_ms", "segment_ms")
+)
 _DEFAULTS: Final = config.defaults("topic")
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
@@ -72,6 +75,11 @@ class TopicState:
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = log_ids_of(self.extents)
+
+    @property
+    def tunes_compaction(self) -> bool:
+        """Whether it is compacted, and has its own settings for when."""
+        return self.is_compacted and not _COMPACTION_TUNING.isdisjoint(self.overrides)
 
     @property
     def partition_count(self) -> int:

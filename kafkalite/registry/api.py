@@ -29,7 +29,6 @@ DEFAULT_LEVEL: Final = "BACKWARD"
 WRITABLE: Final = "READWRITE"
 MODES: Final = (WRITABLE, "READONLY")
 MAX_VERSION: Final = 2**31 - 1
-LATEST: Final = ("latest", "-1")
 ALL_CONTEXTS: Final = ":*:"
 """The prefix that clients use to search all contexts. Contexts are not supported here."""
 PARAMETERS: Final = frozenset(
@@ -122,13 +121,29 @@ def _list_versions(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _version_of(subjects: RegistryState, request: Request, *, deleted: bool = False) -> Version:
+    """Return the version in the path. `latest` is the newest one that is not deleted, whatever the request includes."""
     subject, text = request.path
-    number = None if text in LATEST else int(text) if text.isdecimal() and len(text) < 11 else 0
-    if number is not None and not 0 < number <= MAX_VERSION:
+    if _is_latest(text):
+        return subjects.version(subject, None)
+    if not (text.isdecimal() and len(text) < 11 and 0 < int(text) <= MAX_VERSION):
         raise ApiError(
             api_error.INVALID_VERSION, f"The specified version '{text}' is not a valid version id: use 1 … or latest"
         )
-    return subjects.version(subject, number, deleted=deleted or request.flag("deleted"))
+    return subjects.version(subject, int(text), deleted=deleted or request.flag("deleted"))
+
+
+def _is_latest(text: str) -> bool:
+    return text.lower() in ("latest", "-1")
+
+
+def _sent_schema(
+    subjects: RegistryState, request: Request, versions: Sequence[Version]
+) -> tuple[Fields, Version | None]:
+    """Return the request's schema, and the newest of these versions that has it. Any other schema must be valid."""
+    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
+    if (version := subjects.find(fields, reversed(versions))) is None:
+        schema.check(fields, subjects.dependencies_of(fields))
+    return fields, version
 
 
 def _get_version(subjects: RegistryState, request: Request) -> Outcome:
@@ -166,9 +181,8 @@ def _text(subjects: RegistryState, request: Request, version: Version) -> Any:
 def look_up_schema(subjects: RegistryState, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
-    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
+    _, version = _sent_schema(subjects, request, subjects.versions(subject, deleted=request.flag("deleted")))
     subjects.version(subject, None, deleted=request.flag("deleted"))
-    version = subjects.find(fields, reversed(subjects.versions(subject, deleted=request.flag("deleted"))))
     if version is None:
         raise ApiError(api_error.SCHEMA_NOT_FOUND, "Schema not found")
     return _describe(subjects, request, version), ()
@@ -178,15 +192,14 @@ def register(subjects: RegistryState, request: Request) -> Outcome:
     """Add the request's schema to a subject, unless it is there already."""
     (subject,) = request.path
     _check_subject(subject)
-    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
+    versions = subjects.versions(subject)
+    fields, version = _sent_schema(subjects, request, versions)
     for name in UNSUPPORTED_FIELDS:
         if (value := request.body.get(name)) and (name, value) != ("id", -1):
             _refuse(f"The field {name!r} of a registration")
-    versions = subjects.versions(subject)
-    if version := subjects.find(fields, reversed(versions)):
+    if version is not None:
         return _describe(subjects, request, version), ()
     _check_writable(subjects, subject)
-    schema.check(fields, subjects.dependencies_of(fields))
     differences = _differences(subjects, subject, fields, versions)
     if differences:
         raise ApiError(
@@ -335,7 +348,7 @@ def _differences(subjects: RegistryState, subject: str, fields: Fields, versions
 
 def _test_version(subjects: RegistryState, request: Request) -> Outcome:
     subject, text = request.path
-    is_new = text in LATEST and not subjects.versions(subject)  # then any schema is compatible
+    is_new = _is_latest(text) and not subjects.versions(subject)  # then any schema is compatible
     return _test(subjects, request, [] if is_new else [_version_of(subjects, request)])
 
 
@@ -344,8 +357,7 @@ def _test_versions(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _test(subjects: RegistryState, request: Request, versions: Sequence[Version]) -> Outcome:
-    fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
-    schema.check(fields, subjects.dependencies_of(fields))
+    fields, _ = _sent_schema(subjects, request, subjects.versions(request.path[0]))
     differences = _differences(subjects, request.path[0], fields, versions)
     return {"is_compatible": not differences} | ({"messages": differences} if request.flag("verbose") else {}), ()
 

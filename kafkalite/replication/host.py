@@ -127,6 +127,8 @@ class Host:
             raise ConfigError(
                 "advertised.listeners does not apply to a replicated store: clients connect to the --peers"
             )
+        if "node_id" in settings_table.given("server", {}, config):
+            raise ConfigError("node.id does not apply to a replicated store: its hosts are numbered automatically")
         self.name = name
         self._secret = secret
         self._is_insecure = insecure

@@ -10,7 +10,7 @@ from kafkalite.errors import UnknownTopicError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.broker import Broker
-from kafkalite.server.cluster_metadata import NODE_ID, Brokers
+from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.faults import Injection
 from kafkalite.server.groups.classic_events import Event
@@ -50,7 +50,8 @@ class Call(NamedTuple):
         """All brokers, as this client reaches them."""
         if self.broker.cluster is not None:
             return self.broker.cluster.brokers()
-        return Brokers({NODE_ID: self.address}, NODE_ID, (NODE_ID,), self.broker.leader_epoch)
+        node_id = self.broker.settings["node_id"]
+        return Brokers({node_id: self.address}, node_id, (node_id,), self.broker.leader_epoch)
 
     def brokers_to_announce(self) -> Brokers:
         """Like `brokers`, for a client that is looking for the leader.

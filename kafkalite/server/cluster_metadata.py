@@ -2,10 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Final, NamedTuple
-
-NODE_ID: Final = 1
-"""The id of a store's only broker."""
+from typing import NamedTuple
 
 
 class Brokers(NamedTuple):

@@ -122,6 +122,7 @@ def describe_broker(number: int, call: Call) -> list[DescribedSetting]:
     found = [
         DescribedSetting(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))
         for name, row in SETTINGS["server"].items()
+        if name != "node_id"
     ]
     store = call.broker.engine.settings()
     for name, kind in _STORE_SETTINGS.items():

@@ -23,7 +23,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.faults import Injection
 from kafkalite.server.limits import without_repeats
-from kafkalite.server.request_stream import RequestStream
+from kafkalite.server.request_stream import SIZE, RequestStream
 from kafkalite.server.security.authentication import Authentication
 from kafkalite.storage.access.quotas import PRODUCER
 from kafkalite.system import clock
@@ -71,7 +71,7 @@ class ClientConnection:
         try:
             while (request := await self._stream.next()) is not None:
                 self._pending_bytes += len(request)
-                await self._handle(request)
+                await (self._log_in if self._authentication.awaits_bare_message else self._handle)(request)
                 if not self._stream.has_next() or self._pending_bytes > MAX_PENDING_BYTES:
                     await self._respond()
                 if self._turn_items > MAX_TURN_ITEMS:
@@ -125,6 +125,17 @@ class ClientConnection:
         self._pending.append(
             _Pending(response, endpoint, version, header.correlation_id, client_id, len(request), injection, started)
         )
+
+    async def _log_in(self, message: bytes | memoryview) -> None:
+        """Respond to a SASL message after SaslHandshake 0. It has no error code, so a failure ends the connection."""
+        await self._respond()
+        try:
+            reply = await self._authentication.answer(bytes(message))
+        except asyncio.CancelledError:
+            if not self._stream.is_ended:
+                raise
+        else:
+            await self._stream.respond([SIZE.pack(len(reply)) + reply])
 
     async def _check_login(self, endpoint: Endpoint) -> None:
         if endpoint.needs_login:

@@ -21,8 +21,8 @@ from kafkalite.formats.codec.message import Chunk
 from kafkalite.log import log
 
 SIZE: Final = Struct(">i")
-MIN_REQUEST_BYTES: Final = 8
-"""The size of a request header without the client id."""
+MIN_REQUEST_BYTES: Final = 4
+"""The size of the shortest SASL message without a header. A request is longer."""
 RECEIVE_BUFFER_BYTES: Final = 16 * 1024
 """Size of the buffer that a connection keeps."""
 INITIAL_ALLOCATION_BYTES: Final = 1024 * 1024

@@ -57,9 +57,10 @@ def handling(numbers: Iterable[int], handler: Handler) -> Iterator[None]:
             signal.signal(number, signal.SIG_DFL if previous is None else previous)
 
 
-def terminate_like_ctrl_c() -> None:
-    """Make the `TERMINATION` signals raise `KeyboardInterrupt`."""
-    for number in TERMINATION:
+def terminate_like_ctrl_c(*, on_hangup: bool = False) -> None:
+    """Make the `TERMINATION` signals raise `KeyboardInterrupt`, and optionally SIGHUP, unless `nohup` ignores it."""
+    hangup = getattr(signal, "SIGHUP", None) if on_hangup else None
+    for number in (*TERMINATION, hangup) if hangup and signal.getsignal(hangup) != signal.SIG_IGN else TERMINATION:
         signal.signal(number, signal.default_int_handler)
 
 

@@ -19,10 +19,16 @@ def test_every_difference_has_an_entry_and_every_entry_a_difference() -> None:
     assert {line.split()[0] for line in entries} <= suite.SCENARIOS.keys()
 
 
-def test_every_api_is_compared() -> None:
+def test_every_advertised_version_of_every_api_is_compared() -> None:
     assert {file.stem for file in suite.RECORDINGS.glob("*.txt")} == suite.SCENARIOS.keys()
-    compared = {label.split()[0] + "Request" for name in suite.SCENARIOS for label in suite.recorded(name)}
-    assert {one.api.request.__name__ for key, one in ENDPOINTS.items() if key < FIRST_EXTENSION} - compared == set()
+    compared = {tuple(label.split()[:2]) for name in suite.SCENARIOS for label in suite.recorded(name)}
+    advertised = {
+        (one.api.request.__name__.removesuffix("Request"), f"v{version}")
+        for key, one in ENDPOINTS.items()
+        for version in range(one.versions[0], one.versions[1] + 1)
+        if key < FIRST_EXTENSION
+    }
+    assert advertised - compared == set()
 
 
 def test_the_page_shows_the_entries() -> None:

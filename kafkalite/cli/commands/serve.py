@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Mapping
+from functools import partial
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final, TypedDict
 
@@ -11,10 +12,11 @@ from rich.live import Live
 from rich.text import Text
 
 import kafkalite
+from kafkalite.api.connect import MEMORY
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
-from kafkalite.cli.options import connect, is_url, settings_option, store_or_url_argument
+from kafkalite.cli.options import command_config_option, connect, is_url, settings_option, store_argument
 from kafkalite.cli.service import (
     ServiceCommand,
     http_port_option,
@@ -25,6 +27,7 @@ from kafkalite.cli.service import (
 )
 from kafkalite.config import resolved
 from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
+from kafkalite.server.configs import find_setting
 from kafkalite.server.http.probe import Probe
 from kafkalite.server.server import tls_of
 from kafkalite.system import disk, signals
@@ -54,11 +57,13 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
         "kafkalite serve shop.klite --port 19092 -c num.partitions=3",
         "kafkalite serve shop.klite --registry-port 8081",
         "kafkalite serve shop.klite --sql",
+        "kafkalite serve :memory: --port 0 -c node.id=0",
         "kafkalite serve shop.klite --host 0.0.0.0 --tls-cert cert.pem --tls-key key.pem "
         "-c advertised.listeners=example.com:9092",
     ),
 )
-@store_or_url_argument
+@command_config_option
+@partial(store_argument, allows_url=True, allows_memory=True)
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
 @click.option(
     "-p", "--port", type=click.IntRange(0, 65535), default=9092, show_default=True,
@@ -98,7 +103,11 @@ def serve(
     """Serve a store to Kafka clients, as a single-broker cluster.
 
     The store is created if it is missing. Other processes may keep using it directly. SIGTERM and Ctrl-C stop the
-    server after it has answered in-flight requests.
+    server after it has answered in-flight requests. `:memory:` is a new store that is deleted then, and `-c` also takes
+    its store settings.
+
+    When everything is ready, standard output gets one line of JSON, with `bootstrap`, `path`, `registry` and `metrics`.
+    What is not served is null.
 
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
     Listening on a non-loopback address requires users and TLS.
@@ -110,15 +119,19 @@ def serve(
     if is_url(store) and http_port is not None:
         raise click.UsageError(f"--http-port needs a store's path: for the metrics of {store}, run `kafkalite metrics`")
     runner_class = query_runner_class() if runs_sql else None
-    signals.terminate_like_ctrl_c()
+    signals.terminate_like_ctrl_c(on_hangup=store == MEMORY)
     disk.raise_open_file_limit()  # as Java does: it limits connections and group members
     server, probe, tls = None, Probe(), tls_of(tls_cert, tls_key)
-    with monitoring(host, http_port, tls, probe.state, settings), contextlib.ExitStack() as stack:
+    ready: dict[str, str | None] = dict.fromkeys(("bootstrap", "path", "registry"))
+    with monitoring(host, http_port, tls, probe.state, settings) as metrics_url, contextlib.ExitStack() as stack:
         access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         if not is_url(store):
-            found, served = resolved("server", {}, settings), stack.enter_context(connect(store))
+            own = {name: text for name, text in settings.items() if store == MEMORY and find_setting("store", name)}
+            found = resolved("server", {}, {name: settings[name] for name in settings.keys() - own})
+            served = stack.enter_context(kafkalite.connect(store, config=own))
+            store = served.location if store == MEMORY else store
             server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
-            stack.enter_context(server)
+            ready |= {"bootstrap": stack.enter_context(server).bootstrap, "path": served.location}
         if backup is not None:
             uploader = stack.enter_context(backup(stack.enter_context(connect(store))))
             if server is not None:
@@ -127,12 +140,14 @@ def serve(
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.print_message(f"the schema registry is at {registry.url}")
+            ready["registry"] = registry.url
         if runner_class is not None:
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
         try:
             if server is not None:
                 check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
                 output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
+            output.print_json(ready | {"metrics": metrics_url})
             _watch(server, log_screen())
         except KeyboardInterrupt:
             output.print_message("stopping")

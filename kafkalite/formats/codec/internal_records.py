@@ -59,6 +59,8 @@ MAX_MEMBER_ID_SIZE: Final = MAX_KEY_SIZE - 2 - 2 - MAX_GROUP_ID_SIZE - 2
 """Maximum size in UTF-8 of a member id or a subscribed regular expression, so that it fits a key with any group id."""
 
 NO_TIMESTAMP: Final = -1
+NO_BATCH: Final = 2**63 - 1
+"""Where a transaction begins in a partition that it has added, but not written to."""
 NO_EPOCH: Final = -1
 NO_PRODUCER: Final = -1
 NO_TOPIC_ID: Final = NO_UUID
@@ -268,7 +270,7 @@ class TransactionLog(TransactionKey):
     States: 0 empty, 1 ongoing, 2 prepare commit, 3 prepare abort, 4 complete commit, 5 complete abort, 6 dead,
     7 prepare epoch fence.
 
-    The tags from 100 on are ours, and Kafka ignores them: where the transaction may begin in each of the partitions, in
+    The tags from 100 on are ours, and Kafka ignores them: where the transaction begins in each of the partitions, in
     their order; its groups and their offsets, which Kafka writes elsewhere; whether its producer received the current
     epoch in exchange for the previous one; the start of a transaction that has ended, for which `start_timestamp_ms`
     is -1 here.

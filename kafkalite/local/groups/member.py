@@ -398,7 +398,7 @@ class Membership:
             loaded = self._load(snapshot)
             if loaded.group.target_epoch < loaded.group.epoch:
                 return None
-            return snapshot.positions.catalog, self._topics_change(loaded)
+            return snapshot.positions.catalog, self._topics_change(loaded, {})
 
         compared = self._engine.read(compare)
         if compared is None:
@@ -418,7 +418,13 @@ class Membership:
         self._matches[patterns] = since, found
         return found
 
-    def _topics_change(self, loaded: LoadedGroup) -> TopicsChanged | None:
+    def add_topics(self, added: Mapping[str, Iterable[str]]) -> None:
+        """Subscribe Kafka clients, by member id, to more topics. That is one step, and so needs one new target."""
+        change = self._engine.read(lambda snapshot: self._topics_change(self._load(snapshot), added))
+        if change is not None:
+            self._step(lambda _: [change])
+
+    def _topics_change(self, loaded: LoadedGroup, added: Mapping[str, Iterable[str]]) -> TopicsChanged | None:
         group = loaded.group
         for unused in self._matches.keys() - {self._subscription[1], *(one.patterns for one in group.members.values())}:
             self._matches.pop(unused, None)
@@ -427,6 +433,8 @@ class Membership:
             for member in group.members.values()
             if member.patterns and not member.is_client
         }
+        for member_id in added.keys() & group.members.keys():
+            matched[member_id] = tuple(sorted({*group.members[member_id].topics, *added[member_id]}))
         names = {name for one in group.members.values() for name in matched.get(one.member_id, one.topics)}
         states = [state for name in names if (state := loaded.topics.named(name)) is not None]
         existing = frozenset(log_id for state in states for log_id in state.log_ids)

@@ -46,7 +46,7 @@ NO_TIMESTAMP: Final = -1
 NO_PRODUCER: Final = -1
 
 Partitions = Mapping[TopicPartition, int]
-"""A transaction's partitions, each with its end offset when it was added. None of its batches is before that."""
+"""A transaction's partitions, each with the offset of its first batch there, or `NO_BATCH`."""
 Offsets = Mapping[str, Mapping[TopicPartition, "Committed"]]
 """Offsets to commit with a transaction, by group. A group may have none yet."""
 
@@ -315,13 +315,14 @@ def _fencing_epoch(before: TransactionalId) -> int:
 
 def _added(before: TransactionalId, event: Add) -> TransactionalId:
     is_first = before.state is not TransactionalIdState.ONGOING
+    begins = {one: min(begin, before.partitions.get(one, begin)) for one, begin in event.partitions.items()}
     offsets = {group: {**before.offsets.get(group, {}), **added} for group, added in event.offsets.items()}
     return replace(
         before,
         state=TransactionalIdState.ONGOING,
         started_ms=event.now_ms if is_first else before.started_ms,
         updated_ms=event.now_ms,
-        partitions={**event.partitions, **before.partitions},
+        partitions={**before.partitions, **begins},
         offsets={**before.offsets, **offsets},
     )
 

@@ -1,11 +1,11 @@
 """AddPartitionsToTxn: partitions that a transaction is about to write to.
 
-Clients use versions 0 to 3, with one transaction. Later ones are for brokers.
+Versions 4 and later are for brokers, and are left out.
 """
 
 from collections.abc import Sequence
 
-from kafkalite.formats.codec.fields import Boolean, Int16, Int32, Int64, String, Struct, field
+from kafkalite.formats.codec.fields import Int16, Int32, Int64, String, Struct
 from kafkalite.protocol.api import Api
 
 
@@ -16,24 +16,13 @@ class AddPartitionsToTxnTopic(Struct):
     partitions: Sequence[Int32]
 
 
-class AddPartitionsToTxnTransaction(Struct):
-    """A transaction and its partitions."""
-
-    transactional_id: String
-    producer_id: Int64
-    producer_epoch: Int16
-    verify_only: Boolean = False
-    topics: Sequence[AddPartitionsToTxnTopic]
-
-
 class AddPartitionsToTxnRequest(Struct):
-    """The transactions."""
+    """The transaction and its partitions."""
 
-    transactions: Sequence[AddPartitionsToTxnTransaction] = field("4+", default=())
-    v3_and_below_transactional_id: String = field("0-3", default="")
-    v3_and_below_producer_id: Int64 = field("0-3", default=0)
-    v3_and_below_producer_epoch: Int16 = field("0-3", default=0)
-    v3_and_below_topics: Sequence[AddPartitionsToTxnTopic] = field("0-3", default=())
+    v3_and_below_transactional_id: String
+    v3_and_below_producer_id: Int64
+    v3_and_below_producer_epoch: Int16
+    v3_and_below_topics: Sequence[AddPartitionsToTxnTopic]
 
 
 class AddPartitionsToTxnPartitionResult(Struct):
@@ -50,20 +39,11 @@ class AddPartitionsToTxnTopicResult(Struct):
     results_by_partition: Sequence[AddPartitionsToTxnPartitionResult]
 
 
-class AddPartitionsToTxnResult(Struct):
-    """The outcome for a transaction."""
-
-    transactional_id: String
-    topic_results: Sequence[AddPartitionsToTxnTopicResult]
-
-
 class AddPartitionsToTxnResponse(Struct):
     """The outcome for each partition."""
 
     throttle_time_ms: Int32 = 0
-    error_code: Int16 = field("4+", default=0)
-    results_by_transaction: Sequence[AddPartitionsToTxnResult] = field("4+", default=())
-    results_by_topic_v3_and_below: Sequence[AddPartitionsToTxnTopicResult] = field("0-3", default=())
+    results_by_topic_v3_and_below: Sequence[AddPartitionsToTxnTopicResult]
 
 
-ADD_PARTITIONS_TO_TXN = Api(24, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, first=0, last=5, flexible=3)
+ADD_PARTITIONS_TO_TXN = Api(24, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, first=0, last=3, flexible=3)

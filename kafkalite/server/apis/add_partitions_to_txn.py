@@ -1,6 +1,6 @@
-"""AddPartitionsToTxn, versions 0 to 3 (4 and 5, for brokers, are refused): partitions that a transaction will write to.
+"""AddPartitionsToTxn, versions 0 to 3: partitions that a transaction will write to. Either all are added or none.
 
-Either all partitions are added or none.
+Later versions are for brokers, and need CLUSTER_ACTION. They are not advertised, because some clients would use them.
 """
 
 from typing import Final
@@ -23,13 +23,10 @@ from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
 FIRST_WITH_PRODUCER_FENCED: Final = 2
-LAST_CLIENT_VERSION: Final = 3
 
 
 async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
-    if call.version > LAST_CLIENT_VERSION:
-        return AddPartitionsToTxnResponse(error_code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
     codes = await call.run(_add, request, call)
     topics = [
         AddPartitionsToTxnTopicResult(
@@ -54,19 +51,19 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
         call.check("TRANSACTIONAL_ID", request.v3_and_below_transactional_id)
     except RefusalError as error:
         return dict.fromkeys(topic_partitions, code_of(error))
-    logs, codes = {}, dict.fromkeys(topic_partitions, 0)
+    codes = dict.fromkeys(topic_partitions, 0)
     for topic_partition in topic_partitions:
         try:
-            logs[topic_partition] = call.topic(topic_partition.topic).log_id(topic_partition.partition)
+            call.topic(topic_partition.topic).log_id(topic_partition.partition)
         except KafkaliteError as error:
             codes[topic_partition] = code_of(error)
-    if len(logs) < len(codes):
+    if any(codes.values()):
         return {topic_partition: code or ErrorCode.OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
     producer = TransactionalProducer(
         request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
     )
     try:
-        call.broker.transactions.add_partitions(producer, logs)
+        call.broker.transactions.add_partitions(producer, codes)
     except KafkaliteError as error:
         return dict.fromkeys(
             topic_partitions, fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
@@ -77,7 +74,7 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
 ENDPOINT = Endpoint(
     ADD_PARTITIONS_TO_TXN,
     add_partitions_to_txn,
-    versions=(0, 5),
+    versions=(0, 3),
     permissions={"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"},
     limits=Limits(COMMITS),
 )

@@ -1,11 +1,15 @@
-"""AlterUserScramCredentials: add users, change their passwords, delete them. Each user has its own outcome."""
+"""AlterUserScramCredentials: add users, change their passwords, delete them. Each user has its own outcome.
+
+A client may not lock itself out: by adding the first user, after which everyone must log in, or by deleting its own.
+Only a replicated store allows that, because its files cannot be changed directly.
+"""
 
 import hashlib
 from collections.abc import Sequence
 from typing import Final
 
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS, check_user_name
-from kafkalite.errors import ConfigError, KafkaliteError
+from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError
 from kafkalite.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
@@ -46,6 +50,8 @@ def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCr
         call.check("CLUSTER")
         error_code, message = _refusal(name, changes, call)
         if not error_code:
+            if call.broker.cluster is None:
+                _refuse_lock_out(name, changes, call)
             change_user(call.broker.engine, name, {BY_NUMBER[one.mechanism]: _credential(one) for one in changes})
     except KafkaliteError as error:
         error_code = ErrorCode.RESOURCE_NOT_FOUND if isinstance(error, ConfigError) else controller_code_of(error)
@@ -74,6 +80,18 @@ def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str
                 f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salted password of the hash's size",
             )
     return 0, None
+
+
+def _refuse_lock_out(name: str, changes: Sequence[Change], call: Call) -> None:
+    deleted = {BY_NUMBER[one.mechanism] for one in changes if isinstance(one, ScramCredentialDeletion)}
+    if len(deleted) < len(changes):
+        if call.stream.user is None:
+            raise InvalidRequestError(
+                f"{name!r} would be the first user, and this client, which has not logged in, would be locked out: "
+                "add it with `kafkalite user add` on the store's file"
+            )
+    elif name == call.stream.user and deleted == credentials(call.broker.engine, name).keys():
+        raise InvalidRequestError(f"{name!r} would lock itself out: delete it as another user, or on the store's file")
 
 
 def _is_valid(upsertion: ScramCredentialUpsertion) -> bool:

@@ -1,6 +1,6 @@
 """CreateAcls, versions 1 to 3: add ACLs, which take effect immediately.
 
-The first ACLs forbid everything else, so they are refused if the client would lose the permission to change them.
+They are refused if the client would lose the permission to change them. The first ACLs forbid everything else.
 """
 
 from kafkalite.common.acls import check_acl
@@ -17,7 +17,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, forwarded_code_of
+from kafkalite.server.error_code import forwarded_code_of
 from kafkalite.server.limits import MAX_ENTRIES, Limits
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import add_acls
@@ -34,13 +34,8 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
     outcomes = [_acl(wanted, call) for wanted in request.creations]
     acls = [one for one in outcomes if isinstance(one, Acl)]
     try:
-        name = call.client.principal
-        if acls and call.broker.authorizer.would_lock_out(call.client, acls):
-            raise RefusalError(
-                ErrorCode.INVALID_REQUEST,
-                f"these would be the first ACLs, and {name} could not change them again: allow it "
-                f"ALTER on the cluster in the same request, or start the server with super.users={name}",
-            )
+        if acls:
+            call.broker.authorizer.refuse_lock_out(call.client, acls)
         add_acls(call.broker.engine, acls)
         call.broker.authorizer.rules()  # reads them here, and not in the event loop
     except KafkaliteError as error:

@@ -1,4 +1,4 @@
-"""DeleteAcls, versions 1 to 3: delete the ACLs that match filters."""
+"""DeleteAcls, versions 1 to 3: delete the ACLs that match filters, unless that locks out the client."""
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.model import Acl
@@ -29,7 +29,9 @@ async def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsRespo
 def _deleted(wanted: DeleteAclsFilter, call: Call) -> DeleteAclsFilterResult:
     try:
         call.check("CLUSTER")
-        found = delete(call.broker.engine, acl_filter(wanted))
+        is_chosen = acl_filter(wanted)
+        call.broker.authorizer.refuse_lock_out(call.client, is_deleted=is_chosen)
+        found = delete(call.broker.engine, is_chosen)
         call.broker.authorizer.rules()  # reads the others here, and not in the event loop
     except KafkaliteError as error:
         return DeleteAclsFilterResult(error_code=forwarded_code_of(error), error_message=str(error), matching_acls=())

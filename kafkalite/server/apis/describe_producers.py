@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
+from kafkalite.formats.codec.internal_records import NO_BATCH
 from kafkalite.local.transactions.transaction_log import COORDINATOR_EPOCH
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.apis.describe_producers import (
@@ -49,9 +50,7 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
             lambda snapshot: (snapshot.producers(log_id), list(call.broker.transactions.open(snapshot)))
         )
         topic_partition = TopicPartition(name, number)
-        begins = {
-            one.producer_id: one.partitions[topic_partition] for one in ongoing if topic_partition in one.partitions
-        }
+        begins = {one.producer_id: one.partitions.get(topic_partition, NO_BATCH) for one in ongoing}
     except KafkaliteError as error:
         return PartitionResponse(
             partition_index=number,
@@ -66,13 +65,14 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
 
 def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
     _, last_sequence, _ = state.batches[-1] if state.batches else (0, NO_SEQUENCE, 0)
+    begin = begins.get(producer_id, NO_BATCH)
     return ProducerState(
         producer_id=producer_id,
         producer_epoch=state.epoch,
         last_sequence=last_sequence,
         last_timestamp=state.last_timestamp,
         coordinator_epoch=COORDINATOR_EPOCH if state.has_marker else NO_COORDINATOR_EPOCH,
-        current_txn_start_offset=begins.get(producer_id, NO_TRANSACTION),
+        current_txn_start_offset=NO_TRANSACTION if begin == NO_BATCH else begin,
     )
 
 

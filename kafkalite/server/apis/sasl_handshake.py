@@ -1,6 +1,6 @@
-"""SaslHandshake, version 1: a client chooses how to log in.
+"""SaslHandshake, versions 0 and 1: a client chooses how to log in.
 
-Version 0, of clients before Kafka 1.0, would continue with messages without a header. It is refused.
+After version 0, the SASL messages follow without a header, and not in SaslAuthenticate (`connection`).
 """
 
 from kafkalite.log import log
@@ -18,9 +18,9 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
     if not await login.is_offered():
         log().warning("a client tried to log in, but the store has no users: run `kafkalite user add`, or disable SASL")
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, mechanisms=())
-    if call.version == 0:
-        return SaslHandshakeResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, mechanisms=login.mechanisms)
-    error_code = 0 if login.begin(request.mechanism) else ErrorCode.UNSUPPORTED_SASL_MECHANISM
+    error_code = (
+        0 if login.begin(request.mechanism, is_bare=call.version == 0) else ErrorCode.UNSUPPORTED_SASL_MECHANISM
+    )
     return SaslHandshakeResponse(error_code=error_code, mechanisms=login.mechanisms)
 
 

@@ -22,6 +22,7 @@ from kafkalite.server.groups.admission import Admission, MemberKey, Peer
 from kafkalite.server.groups.classic_events import (
     AssignmentProtocol,
     ClassicGroupState,
+    ClassicHeartbeat,
     ClassicJoin,
     ClassicLeave,
     ClassicResponse,
@@ -188,10 +189,12 @@ class ClassicGroups:
     ) -> dict[TopicPartition, ErrorCode]:
         """Commit offsets for a member, or for a consumer with manually assigned partitions. Return a code for each.
 
-        Raises `InvalidGroupIdError`.
+        As in Kafka, this renews the member's session; a transaction does not. Raises `InvalidGroupIdError`.
         """
         check_group_id(group_id, may_be_empty=True)
-        code = self.get(group_id).commit_code(member_id, generation, instance_id)
+        group = self.get(group_id)
+        if not (code := group.commit_code(member_id, generation, instance_id)):
+            group.step(ClassicHeartbeat(None, member_id, generation, instance_id), clock.boot_ms())
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id))
 
     def commit_in_transaction(

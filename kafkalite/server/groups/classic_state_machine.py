@@ -312,9 +312,11 @@ class ClassicGroup:
         if self.state is ClassicGroupState.COMPLETING and event.member_id == self.leader:
             for one in self.members.values():
                 one.assignment = event.assignments.get(one.member_id, b"")
+                if one.sync is not None:
+                    one.deadline_ms = now_ms + one.session_timeout_ms
             self.state, self.is_changed = ClassicGroupState.STABLE, True
         if self.state is ClassicGroupState.STABLE:
-            self._send_assignments(now_ms)
+            self._send_assignments()
 
     def _heartbeat(self, event: ClassicHeartbeat, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
@@ -459,13 +461,13 @@ class ClassicGroup:
             )
         )  # fmt: skip
 
-    def _send_assignments(self, now_ms: int) -> None:
+    def _send_assignments(self) -> None:
         for member in self.members.values():
             if member.sync is not None:
                 self._responses.append(
                     SyncResult(member.sync, ErrorCode.NONE, self.protocol_type, self.protocol, member.assignment)
                 )
-                member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
+                member.sync = None
         if not any(one.owes_sync for one in self.members.values()):
             self._deadline_ms = None
 

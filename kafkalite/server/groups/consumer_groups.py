@@ -11,7 +11,8 @@ full heartbeat, and then only its list counts, as in Kafka: it would send no fur
 heard of. A client that missed a new epoch must list its partitions, or it is fenced and joins again.
 
 Only the server resolves its clients' patterns, after each change of the catalog: embedded members have neither RE2 nor
-ACLs, and a client must not be assigned a topic that it may not describe.
+ACLs, and a client must not be assigned a topic that it may not describe. The first heartbeat that finds a new topic
+subscribes the other clients too, so that it is assigned once. Their ACLs apply before their next response.
 
 A client with the classic protocol is a member like the others: `classic_members` translates its requests.
 """
@@ -48,7 +49,7 @@ from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Admission, MemberKey, Peer, subscription_bytes
 from kafkalite.server.groups.classic_groups import new_member_id
 from kafkalite.server.groups.offsets import Offsets, Write, commit
-from kafkalite.server.groups.patterns import matching
+from kafkalite.server.groups.patterns import MAX_MATCH_SECONDS, matching
 from kafkalite.server.limits import descriptors
 from kafkalite.storage import group_config
 from kafkalite.storage.engine import Engine
@@ -470,7 +471,7 @@ class ConsumerGroups:
                 match = _Match(epoch, since, version)
         else:
             subscription.pop("matching", None)
-        if subscription == client.subscription:
+        if subscription == client.subscription and not (regex and client.must_sync):
             client.match = match
             return
         assignor = subscription.get("server_assignor")
@@ -488,8 +489,22 @@ class ConsumerGroups:
             "max_poll_interval_ms": subscription.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
         member.rack_id = subscription.get("rack_id", member.rack_id)
+        if gained := {*subscription.get("matching", ())} - {*client.subscription.get("matching", ())}:
+            self._share(client, gained, match.epoch)
         member.join(names, (regex,) if regex else ())
         client.subscription, client.match, client.must_sync = subscription, match, True
+
+    def _share(self, client: ClientMember, topics: Iterable[str], epoch: int) -> None:
+        """Subscribe a client to new topics, together with the others whose patterns match them at this epoch."""
+        member, deadline = client.membership, clock.Deadline(MAX_MATCH_SECONDS)
+        added = {member.member_id: topics} if member.epoch else {}
+        for other in self.clients(member.group_id):
+            regex = other.subscription.get("subscribed_topic_regex")
+            if regex and other is not client and other.match.epoch != epoch and not deadline.passed():
+                with contextlib.suppress(RefusalError):  # its own heartbeat gets the error
+                    added[other.membership.member_id], other.must_sync = matching(regex, topics), True
+        if added:
+            member.add_topics(added)
 
     def _respond(self, client: ClientMember, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
         """Apply the group's changes, and return those that the client has not seen."""

@@ -270,8 +270,7 @@ class PartitionLogs:
         producer = TransactionalProducer(transactional_id, batch.producer_id, batch.producer_epoch)
         topic_partition = TopicPartition(topic.name, number)
         others = added.setdefault(producer, [])
-        if may_begin:
-            others.append(topic_partition)
+        others.append(topic_partition)
         return Operation(
             decide=lambda at: self.transactions.batch(at, producer, topic_partition, append, may_begin, others)
         )

@@ -9,7 +9,7 @@ second one, KIP-890, it just uses them (`may_begin`), and every transaction has 
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from kafkalite.common.operation import Append, new_producer_id
@@ -23,7 +23,7 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTransactionalIdError,
 )
-from kafkalite.formats.codec.internal_records import TransactionLog, check_transactional_id
+from kafkalite.formats.codec.internal_records import NO_BATCH, TransactionLog, check_transactional_id
 from kafkalite.local.groups.group_log import Committed, TopicLookup
 from kafkalite.local.read.log_reader import ending_transactions
 from kafkalite.local.transactions.state_machine import (
@@ -43,8 +43,6 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
-
-EventFor = Callable[[Snapshot], Event]
 
 
 class TransactionalProducer(NamedTuple):
@@ -70,23 +68,24 @@ class Transactions:
     def claim(self, name: str, timeout_ms: int, claimed: tuple[int, int] | None) -> TransactionalId:
         """Claim an id for a producer, which aborts the previous producer's transaction. See `state_machine.Claim`."""
         _check_name(name)
-        return self._apply(name, lambda _: Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
+        return self._apply(name, Claim(new_producer_id(), timeout_ms, clock.now_ms(), claimed))
 
-    def add_partitions(self, producer: TransactionalProducer, logs: Mapping[TopicPartition, int]) -> None:
-        """Add partitions, by log id. A power failure may undo this, but only along with everything after it."""
-        self._apply(producer.transactional_id, lambda found: _add_event(found, producer, logs), waits=False)
+    def add_partitions(self, producer: TransactionalProducer, partitions: Iterable[TopicPartition]) -> None:
+        """Add partitions. A power failure may undo this, but only along with everything after it."""
+        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), dict.fromkeys(partitions, NO_BATCH))
+        self._apply(producer.transactional_id, event, waits=False)
 
     def add_group(self, producer: TransactionalProducer, group_id: str) -> None:
         """Add a group, with the same durability as `add_partitions`."""
         event = Add(producer.producer_id, producer.epoch, clock.now_ms(), offsets={group_id: {}})
-        self._apply(producer.transactional_id, lambda _: event, waits=False)
+        self._apply(producer.transactional_id, event, waits=False)
 
     def end(self, producer: TransactionalProducer, *, is_commit: bool, gets_epoch: bool) -> TransactionalId:
         """Commit or abort a transaction, in one atomic commit; see `state_machine.End`."""
         event = End(
             producer.producer_id, producer.epoch, clock.now_ms(), is_commit, new_producer_id() if gets_epoch else -1
         )
-        return self._apply(producer.transactional_id, lambda _: event)
+        return self._apply(producer.transactional_id, event)
 
     def abort(self, producer_id: int, epoch: int, topic_partition: TopicPartition) -> None:
         """Abort a producer's transaction if it includes this partition. Raises `InvalidProducerEpochError`."""
@@ -104,11 +103,10 @@ class Transactions:
 
         self._engine.decide(decide)
 
-    def _apply(self, name: str, event_for: EventFor, *, waits: bool = True) -> TransactionalId:
+    def _apply(self, name: str, event: Event, *, waits: bool = True) -> TransactionalId:
         found: list[TransactionalId] = []
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            event = event_for(snapshot)
             if isinstance(event, Add | End):
                 _check_name(name)
                 _check_producer_id(read(snapshot, name), event.producer_id)
@@ -138,8 +136,8 @@ class Transactions:
     ) -> list[Append]:
         """Return a transactional batch's appends. Raises `InvalidProducerEpochError`, `TransactionStateError`.
 
-        `others` are the partitions of the producer's other batches in this commit. They are added together, because
-        each addition writes the whole transaction again.
+        The first batch in a partition sets its last stable offset. `others` are the partitions of the producer's other
+        batches in this commit. They are recorded together, because each change writes the whole transaction again.
         """
         name = producer.transactional_id
         known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
@@ -148,9 +146,9 @@ class Transactions:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
             raise InvalidProducerEpochError(str(error)) from error
-        if known.state is TransactionalIdState.ONGOING and topic_partition in known.partitions:
+        if known.partitions.get(topic_partition, NO_BATCH) != NO_BATCH:
             return [append]
-        if not may_begin:
+        if not may_begin and topic_partition not in known.partitions:
             raise TransactionStateError(
                 f"topic {topic_partition.topic!r}, partition {topic_partition.partition}, is not part of a "
                 f"transaction of {producer.transactional_id!r}: add it first"
@@ -159,12 +157,14 @@ class Transactions:
         logs = {
             other: topic.log_id(other.partition)
             for other in others
-            if other not in known.partitions
+            if known.partitions.get(other, NO_BATCH if may_begin else None) == NO_BATCH
             and (topic := topics.named(other.topic)) is not None
             and other.partition < topic.partition_count
             and not topic.settings["key_index"]
         }
-        event = _add_event(snapshot, producer, logs | {topic_partition: append.log_id})
+        logs[topic_partition] = append.log_id
+        begins = {one: snapshot.log_end_offset(log_id) for one, log_id in logs.items()}
+        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)
         return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
 
     def offsets(
@@ -236,7 +236,7 @@ class Transactions:
             if deadline_ms is not None and deadline_ms <= now_ms:
                 with self._guard:
                     try:
-                        self._apply(name, lambda _: Expire(now_ms))
+                        self._apply(name, Expire(now_ms))
                     except KafkaliteError as error:
                         if error.retriable:  # the others would fail as well; the next tick tries again
                             return
@@ -266,8 +266,3 @@ def _check_producer_id(known: TransactionalId, producer_id: int) -> None:
         raise UnknownTransactionalIdError(
             f"transactional_id={known.name!r} has producer id {known.producer_id}, not {producer_id}: claim it again"
         )
-
-
-def _add_event(snapshot: Snapshot, producer: TransactionalProducer, logs: Mapping[TopicPartition, int]) -> Add:
-    begins = {topic_partition: snapshot.log_end_offset(log_id) for topic_partition, log_id in logs.items()}
-    return Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS
 from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
+from kafkalite.log import log
 from kafkalite.server.broker import Broker
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.security.authorizer import ClientIdentity
@@ -51,6 +52,7 @@ class Authentication:
         self.mechanisms = [PLAIN, *MECHANISMS] if is_private else [*MECHANISMS]
         """The mechanisms that the client may use. Empty after a failure."""
         self._mechanism = ""
+        self._is_bare = False
         self._scram: Any = None
         self._name = ""
         self._salt = b""
@@ -74,11 +76,16 @@ class Authentication:
             await self._broker.until_readable()
         return self._broker.authorizer.requires_login()
 
-    def begin(self, mechanism: str) -> bool:
-        """Select a mechanism. Return whether the client may use it."""
+    def begin(self, mechanism: str, *, is_bare: bool = False) -> bool:
+        """Select a mechanism, and whether its messages have no header. Return whether the client may use it."""
         self._mechanism = mechanism if mechanism in self.mechanisms else ""
-        self._scram, self.lifetime_ms = None, 0
+        self._scram, self.lifetime_ms, self._is_bare = None, 0, is_bare
         return bool(self._mechanism)
+
+    @property
+    def awaits_bare_message(self) -> bool:
+        """Whether the client's next frame is a SASL message instead of a request."""
+        return self._is_bare and bool(self._mechanism)
 
     async def answer(self, message: bytes) -> bytes:
         """Respond to a SASL message. After the last one, the client is authenticated.
@@ -91,6 +98,7 @@ class Authentication:
                 raise ValueError("no mechanism was chosen")
             return await self._check_password(message) if self._mechanism == PLAIN else self._answer_scram(message)
         except ValueError:
+            log().warning("a client at %s could not log in", self._stream.transport.get_extra_info("peername"))
             self.mechanisms, self._mechanism = [], ""
             raise AuthenticationError(
                 "the user name or the password is wrong: check sasl.username and sasl.password; on the server, "

@@ -11,14 +11,14 @@ which the server compares with that of its cached rules. It reloads the ACLs onl
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import Final, NamedTuple
 
 from kafkalite.common.acls import ANY, CLUSTER, address_of, has_name
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, InvalidRequestError
 from kafkalite.model import Acl, AclOperation, ResourceType
 from kafkalite.storage.access.acls import read_acls, restriction
 from kafkalite.storage.access.quotas import Quotas, read_quotas
@@ -151,11 +151,21 @@ class Authorizer:
             self.rules()
         return self.had_users
 
-    def would_lock_out(self, client: ClientIdentity, acls: Iterable[Acl]) -> bool:
-        """Return whether these would be the first ACLs, and would prevent the client from changing them."""
-        if not self.rules().is_open:
-            return False
-        return not Rules(-1, acls, self._super_users).allows(client, "ALTER", "CLUSTER", CLUSTER)
+    def refuse_lock_out(
+        self, client: ClientIdentity, added: Sequence[Acl] = (), is_deleted: Callable[[Acl], bool] = lambda _: False
+    ) -> None:
+        """Raise `InvalidRequestError` if the client could not undo a change of the ACLs."""
+        rules = self.rules()
+        if (rules.is_open and not added) or client.principal in self._super_users:
+            return
+        kept = filterfalse(is_deleted, self._engine.read(read_acls))
+        after = Rules(-1, (acl for acl in chain(kept, added) if acl.resource_type == "CLUSTER"))
+        if not after.allows(client, "ALTER", "CLUSTER", CLUSTER):
+            what = "these would be the first ACLs, and " if rules.is_open else "after this change, "
+            raise InvalidRequestError(
+                f"{what}{client.principal} could not change the ACLs again: allow it ALTER on the cluster, make the "
+                f"change as another user or on the file, or start the server with super.users={client.principal}"
+            )
 
 
 def needs_administrator(operation: AclOperation, kind: ResourceType, name: str) -> bool:

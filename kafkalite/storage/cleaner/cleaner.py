@@ -36,7 +36,7 @@ import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final, Protocol
 
 import lmdb
@@ -82,6 +82,7 @@ SMALL_TABLE_ROWS: Final = 100
 """A table with at most this many rows is swept in every cleaning."""
 WARNING_PERIOD_MS: Final = 86_400_000
 """The period for the sweeps that find groups whose unread records were removed."""
+NOT_COMPACTED: Final = "topic {!r}, partition {} is not compacted further"
 SWEPT: Final = ledger.MEMOS + b"swept"
 
 
@@ -125,11 +126,22 @@ class Cleaner:
 
     # Scheduling
 
-    def start(self, then: Callable[[], object]) -> None:
-        """Clean in the cleaner's own thread, then call `then` there."""
-        self._thread.after(0, self._run_once)
-        self._thread.after(0, self._start_merging)
-        self._thread.after(0, then)
+    def start(self, then: Callable[[], object], *, is_regular: bool) -> None:
+        """Clean in the cleaner's own thread, or only compact early, then call `then` there."""
+        for task in (self._run_once, self._start_merging, then) if is_regular else (self._compact_early, then):
+            self._thread.after(0, task)
+
+    def _compact_early(self) -> None:
+        """Compact the topics that tune their compaction. The next cleaning frees the space."""
+        engine = self._engine()
+        if engine is not None and engine.is_open and not engine.is_following:
+            with self._logged(engine), self._locked(engine, 0):
+                changed_logs.update(engine)
+                for topic, due in _due_logs(engine):
+                    for number, log_id in due.items() if topic.tunes_compaction else ():
+                        with self._isolated(NOT_COMPACTED.format(topic.name, number), []):
+                            compaction.compact(engine, log_id, topic.settings, force=False)
+                changed_logs.update(engine)
 
     def _start_merging(self) -> None:
         if not self._is_merging:
@@ -388,7 +400,7 @@ class Cleaner:
         for done, (topic, number, log_id) in enumerate(logs):
             if progress is not None:
                 progress(done, len(logs))
-            with self._isolated(f"topic {topic.name!r}, partition {number} is not compacted further", problems):
+            with self._isolated(NOT_COMPACTED.format(topic.name, number), problems):
                 if topic.is_compacted:
                     superseded += compaction.compact(engine, log_id, topic.settings, force=force)
                 else:
@@ -433,15 +445,9 @@ class Cleaner:
 
 def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
     """Return the topics in which the cleaner has work, each with those logs by partition."""
-    now_ms, found = clock.now_ms(), dict[bytes, tuple[TopicState, dict[int, int]]]()
-    rows = (ledger.DUE_KEY.unpack(key) for key, _ in published.table(engine, ledger.DUE))
-    topic = None
-    for log_id in sorted(log_id for _, _, log_id in takewhile(lambda row: row[1] <= now_ms, rows)):
-        if topic is None or not topic.has_log(log_id):
-            with engine.reading, engine.snapshot() as transaction:
-                topic = ledger.owner(transaction, log_id)
-        if topic is not None:  # its logs have ascending ids
-            found.setdefault(topic.topic_id, (topic, {}))[1][bisect_left(topic.log_ids, log_id)] = log_id
+    found = dict[bytes, tuple[TopicState, dict[int, int]]]()
+    for topic, log_id in published.owned(engine, sorted(published.due(engine))):  # a topic's logs have ascending ids
+        found.setdefault(topic.topic_id, (topic, {}))[1][bisect_left(topic.log_ids, log_id)] = log_id
     return list(found.values())
 
 

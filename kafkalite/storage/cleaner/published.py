@@ -1,14 +1,16 @@
 """Published batches, for the cleaner: looked up a few at a time, so that no snapshot of the index lasts for long."""
 
-from collections.abc import Iterator
-from itertools import chain, islice, repeat, starmap
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice, repeat, starmap, takewhile
 from typing import Final
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import frame
+from kafkalite.system import clock
 
 ROWS_PER_STEP: Final = 500
 
@@ -22,6 +24,23 @@ def table(engine: Engine, prefix: bytes, start: bytes = b"") -> Iterator[tuple[b
         if len(found) < count:
             return
         start = found[-1][0] + b"\0"
+
+
+def due(engine: Engine) -> Iterator[int]:
+    """Yield the logs in which the cleaner has work now."""
+    now_ms, rows = clock.now_ms(), (ledger.DUE_KEY.unpack(key) for key, _ in table(engine, ledger.DUE))
+    return (log_id for _, _, log_id in takewhile(lambda row: row[1] <= now_ms, rows))
+
+
+def owned(engine: Engine, log_ids: Iterable[int]) -> Iterator[tuple[TopicState, int]]:
+    """Yield those logs that belong to a topic, each after its topic."""
+    topic = None
+    for log_id in log_ids:
+        if topic is None or not topic.has_log(log_id):
+            with engine.reading, engine.snapshot() as transaction:
+                topic = ledger.owner(transaction, log_id)
+        if topic is not None:
+            yield topic, log_id
 
 
 def _counts() -> Iterator[int]:

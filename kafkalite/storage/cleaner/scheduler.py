@@ -2,26 +2,31 @@
 
 A cleaning is due `log_retention_check_interval_ms` after the last one of any process. A writer that is too short-lived
 for its timer cleans when it closes the store. The cleaner itself is imported when it first has work.
+
+A topic that tunes its compaction is also compacted in between, at each check. Other topics are not: Kafka leaves their
+active segment alone for a week, and its users expect to read their recent records.
 """
 
 import contextlib
 import math
 import weakref
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
 from kafkalite.log import FailureGuard
 from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.system import background, clock, lifecycle
 
 if TYPE_CHECKING:
     from kafkalite.storage.cleaner.cleaner import Cleaner, Groups
 
-POLL_SECONDS: Final = 60.0
-"""Maximum time between two checks of whether a cleaning is due. Another process may change the interval."""
+POLL_SECONDS: Final = 15.0
+"""Maximum time between two checks of whether a cleaning is due: Kafka's `log.cleaner.backoff.ms`."""
 
 _schedulers: Final["weakref.WeakKeyDictionary[Engine, CleanerScheduler]"] = weakref.WeakKeyDictionary()
 
@@ -111,18 +116,25 @@ class CleanerScheduler:
         self._check_at, self._first_tail = math.inf, None
         with self._guard, contextlib.suppress(ClosedError):
             seconds = _seconds_until_due(engine, self._cleaner.cleaned_ms if self._cleaner else 0)
-            if seconds <= 0:
-                seconds = _interval(engine)
+            is_regular = seconds <= 0
+            if is_regular or _may_compact_early(engine):
+                seconds = _interval(engine) if is_regular else seconds
                 if self._cleaner is None:
                     with engine.locks.spare.threads:  # a fork waits for this lock, so no child gets half an import
                         self.cleaner(engine)
-                self.cleaner(engine).start(then=partial(self._check_after, seconds))
+                self.cleaner(engine).start(partial(self._check_after, seconds), is_regular=is_regular)
                 return
         self._check_after(seconds)
 
 
 def _interval(engine: Engine) -> float:
     return float(engine.settings()["log_retention_check_interval_ms"] / 1000)
+
+
+def _may_compact_early(engine: Engine) -> bool:
+    """Return whether a log that has changed or is due belongs to a topic that tunes its compaction."""
+    changed = (int.from_bytes(key[1:]) for key, _ in published.table(engine, ledger.CHANGED))
+    return any(topic.tunes_compaction for topic, _ in published.owned(engine, chain(changed, published.due(engine))))
 
 
 def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:

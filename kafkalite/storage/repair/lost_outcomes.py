@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from kafkalite.formats.codec.internal_records import NO_TIMESTAMP, TransactionLog, decode
+from kafkalite.formats.codec.internal_records import NO_BATCH, NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.formats.records import control
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONAL, SealedBatch
@@ -104,8 +104,9 @@ class LostOutcomes:
         begun = state.producer_epoch, state.start_timestamp_ms
         places = ((name, one) for name, some in (state.partitions or {}).items() for one in some)
         begins: dict[tuple[str | None, int | None], int] = dict(zip(places, state.begins, strict=True))
-        # Two transactions may start in the same millisecond. Within one, partitions are only added.
-        if producer.has_ended or producer.begun not in (None, begun) or not producer.begins.items() <= begins.items():
+        # Two transactions may start in the same millisecond. Within one, partitions are only added, and begun once.
+        is_same = all(one in begins and begin in (begins[one], NO_BATCH) for one, begin in producer.begins.items())
+        if producer.has_ended or producer.begun not in (None, begun) or not is_same:
             producer.number += 1
         producer.has_ended, producer.begun, producer.begins = False, begun, begins
 

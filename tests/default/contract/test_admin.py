@@ -29,7 +29,7 @@ def log_in(url: str) -> kafkalite.Store:
     return stores[0]
 
 
-@over(plain="it takes Kafka's two requests for a user, and asks for a login after the first")
+@over(**dict.fromkeys(("served", "plain"), "its first user is added on the file: see test_user_scram_credentials"))
 def test_users_are_added_listed_and_deleted(
     store: kafkalite.Store, target: str, request: pytest.FixtureRequest
 ) -> None:

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import http.client
+import itertools
 import json
 import socket
 import uuid
@@ -155,6 +156,39 @@ def test_a_stored_guid_is_kept(store: kafkalite.Store, client: SchemaRegistryCli
     store.topic("_schemas").append(json.dumps(value).encode(), key=key)
     client.delete_version("s", 1)
     assert client.get_schema_by_guid("00000000-0000-0000-0000-0000000000FF").schema_str == USER
+
+
+@pytest.mark.parametrize("latest", ["latest", "-1", "LATEST"])
+def test_latest_is_the_newest_version_that_is_not_deleted(registry: Registry, latest: str) -> None:
+    path = f"/subjects/s/versions/{latest}"
+    for kind in ("int", "long", "double"):
+        call(registry, "POST", "/subjects/s/versions", {"schema": json.dumps(kind)})
+    assert call(registry, "DELETE", path) == (200, 3)
+    for query in ("", "?deleted=true"):
+        assert call(registry, "GET", path + query)[1]["version"] == 2
+        assert call(registry, "GET", f"{path}/schema{query}") == (200, "long")
+        assert call(registry, "POST", f"/compatibility{path}{query}", {"schema": '"float"'})[1]["is_compatible"]
+    assert call(registry, "DELETE", f"{path}?permanent=true")[1]["error_code"] == 40407  # version 2 is not deleted
+    assert [call(registry, "DELETE", path) for _ in range(2)] == [(200, 2), (200, 1)]
+    assert [call(registry, method, path)[1]["error_code"] for method in ("GET", "DELETE")] == [40401] * 2
+
+
+def test_all_endpoints_refuse_the_same_schemas(registry: Registry) -> None:
+    call(registry, "POST", "/subjects/known/versions", {"schema": USER})
+    invalid = [
+        {"schema": "{"},
+        {"schema": '"unknown"'},
+        {"schema": avro("a", "a").schema_str},
+        {"schema": '{"type": 1}', "schemaType": "JSON"},
+        {"schema": USER, "references": [{"name": "a", "subject": "missing", "version": 1}]},
+    ]
+    paths = (
+        "/subjects/*",
+        "/subjects/*/versions",
+        *(f"/compatibility/subjects/*/versions{end}" for end in ("", "/-1")),
+    )
+    for path, subject, body in itertools.product(paths, ("known", "new"), invalid):
+        assert call(registry, "POST", path.replace("*", subject), body)[1].get("error_code") == 42201, (path, body)
 
 
 def test_a_reference_to_the_latest_version_is_pinned(client: SchemaRegistryClient, registry: Registry) -> None:

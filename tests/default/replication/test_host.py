@@ -42,6 +42,8 @@ def test_wrong_peers_are_refused(tmp_path: Path, peers: str, message: str) -> No
 def test_clients_connect_to_the_peers_and_to_no_other_address(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="--peers"):
         Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3", config={"advertised.listeners": "example.com:9092"})
+    with pytest.raises(ConfigError, match=r"node\.id does not apply"):
+        Host(tmp_path / "store", "a", "a=h1,b=h2,c=h3", config={"node.id": "1"})
 
 
 def test_a_single_file_is_refused(tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
 """The differential suite: the same requests go to kafkalite and to Apache Kafka, and all response fields are compared.
 
     probe         sends a scenario's requests to any broker, and normalizes the responses
-    logs, groups, share_groups, transactions, admin
+    logs, groups, share_groups, migration, transactions, admin, every_version
                   the scenarios
     suite         runs them, stores Kafka's responses in `recordings`, and compares
     known         the differences that remain, each with its reason

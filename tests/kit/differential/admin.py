@@ -239,7 +239,7 @@ def users(probe: Probe) -> None:
     probe.ask("twice", "DescribeUserScramCredentials", users=[{"name": name}] * 2)
     probe.ask("all", "DescribeUserScramCredentials", users=None)
     short_salt = valid | {"name": probe.name("short-salt"), "salt": b"salt"}
-    probe.ask("valid", api, upsertions=[valid, short_salt])  # last, because clients of kafkalite must now log in
+    probe.ask("valid", api, upsertions=[valid, short_salt])
 
 
 def settings(probe: Probe) -> None:

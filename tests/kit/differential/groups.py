@@ -349,6 +349,32 @@ def _has_partitions(response: ConsumerGroupHeartbeatResponse) -> bool:
     return bool(response.error_code or (response.assignment and response.assignment.topic_partitions))
 
 
+def new_matching_topics(probe: Probe) -> None:
+    """Two members have patterns that match a new topic. Each gets half of it, and nothing is revoked."""
+    api = "ConsumerGroupHeartbeat"
+    for label, ending in (("same", ".*"), ("overlapping", "[0-9]")):
+        group_id, owned = probe.name(), [set[tuple[bytes, int]](), set[tuple[bytes, int]]()]
+        members = [Member(group_id, probe.name(), 0) for _ in owned]
+        patterns = [probe.name(label) + one for one in (".*", ending)]
+        for number in range(3):
+            probe.topic(4, f"{label}{number}")
+            revoked = 0
+            for turn in range(number, number + 200):
+                at = turn % 2
+                ids = {topic_id for topic_id, _ in owned[at]}
+                listed = [{"topic_id": one, "partitions": [n for id_, n in owned[at] if id_ == one]} for one in ids]
+                request = beating(members[at], subscribed_topic_regex=patterns[at], topic_partitions=listed)
+                response = probe.call(api, **request, rebalance_timeout_ms=60_000)
+                members[at] = members[at]._replace(epoch=response.member_epoch)
+                now = {(one.topic_id, n) for one in response.assignment.topic_partitions for n in one.partitions}
+                revoked, owned[at] = revoked + len(owned[at] - now), now
+                if [len(one) for one in owned] == [2 * number + 2] * 2:
+                    break
+                probe.settle()  # Kafka resolves a group's patterns at most every ten seconds
+            outcome = [*map(len, owned), revoked if number else 0]
+            probe.keep(f"{label} patterns, topic {number}: partitions of each, and revoked", api, None, str(outcome))
+
+
 def lost_heartbeats(probe: Probe) -> None:
     """A response with a new partition is lost, and the member sends each kind of heartbeat at its old epoch."""
     api = "ConsumerGroupHeartbeat"
@@ -441,6 +467,7 @@ HISTORIES = (
     committed_offsets,
     listed_groups,
     consumer_values,
+    new_matching_topics,
     lost_heartbeats,
     handover,
     assignment_epochs,

@@ -41,6 +41,12 @@ KNOWN: Final = (
     ),
     Known(
         BROKERS,
+        r"ApiVersions v4 key 24 \| max_version ",
+        "Advertises AddPartitionsToTxn 4 and 5, which are for brokers and need CLUSTER_ACTION.",
+        "Advertises versions 0 to 3, so that every client chooses one that it may use.",
+    ),
+    Known(
+        BROKERS,
         r"FindCoordinator v6 share partition ",
         "Tells other brokers which one stores a share partition's state (key type 2).",
         "INVALID_REQUEST.",
@@ -141,6 +147,19 @@ KNOWN: Final = (
         r'error_message \| (null|"<default>") \| "<message>"$',
         "Sends many errors without a message.",
         "Adds a message that says what to do.",
+    ),
+    Known(
+        DELIBERATE,
+        r"Produce v[012] ",
+        "Advertises Produce 0 to 2, without which librdkafka does not compress, but closes the connection of a client "
+        "that sends them.",
+        "Advertises them too, and responds with UNSUPPORTED_FOR_MESSAGE_FORMAT.",
+    ),
+    Known(
+        DELIBERATE,
+        r"^users \| AlterUserScramCredentials v0 valid ",
+        "Lets an anonymous client create the first user, and lets an administrator delete its own user or permissions.",
+        "INVALID_REQUEST, because the client would lock itself out: once there is a user, all clients must log in.",
     ),
     Known(
         DELIBERATE,

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import kafkalite
-from tests.kit.differential import admin, groups, logs, migration, share_groups, transactions
+from tests.kit.differential import admin, every_version, groups, logs, migration, share_groups, transactions
 from tests.kit.differential.probe import Probe
 from tests.kit.manual_clock import ManualClock
 
@@ -41,7 +41,7 @@ RECORDINGS: Final = Path(__file__).with_name("recordings")
 DIFFERENCES: Final = RECORDINGS / "differences"
 SCENARIOS: Final[Mapping[str, Callable[[Probe], None]]] = {
     name: scenario
-    for module in (share_groups, groups, migration, transactions, logs, admin)
+    for module in (share_groups, groups, migration, transactions, logs, admin, every_version)
     for name, scenario in module.SCENARIOS.items()
 }
 LONG: Final = [name for name in SCENARIOS if "_in_" in name and not name.endswith(("_in_stable", "_in_ongoing"))]

@@ -185,6 +185,77 @@ def isolation(probe: Probe) -> None:
             described(probe, producer[0])
 
 
+def last_stable_offsets(probe: Probe) -> None:
+    """A transaction holds back readers from its first record on, not from when it added the partition."""
+    topic = probe.topic(2)
+    first, second = (producer_in("empty", False, probe, topic, 0) for _ in range(2))
+    steps: list[Request] = [
+        ("added", "AddPartitionsToTxn", 3, first.adding(topic, 0, 1)),
+        ("added by another", "AddPartitionsToTxn", 3, second.adding(topic, 0)),
+        ("refused batch", "Produce", 11, first._replace(producer_epoch=7).producing(topic, 0)),
+        ("first batch", "Produce", 11, first.producing(topic, 0)),
+        ("added again", "AddPartitionsToTxn", 3, first.adding(topic, 0)),
+        ("second batch", "Produce", 11, first.producing(topic, 0, 1)),
+        ("batch of another", "Produce", 11, second.producing(topic, 0)),
+        ("committed", "EndTxn", 4, first._asdict() | {"committed": True}),
+        ("added to the next", "AddPartitionsToTxn", 3, first.adding(topic, 0)),
+        ("another aborted", "EndTxn", 4, second._asdict() | {"committed": False}),
+        ("batch of the next", "Produce", 11, first.producing(topic, 0, 2)),
+    ]
+    for label, api, version, fields in steps:
+        probe.call(api, version, **fields)
+        for producer in (first, second):
+            described(probe, producer[0])
+        for number in (0, 1):
+            probe.call("Produce", **producing(topic, batch(), number))
+            probe.ask(f"{label}, partition {number}", "ListOffsets", **listing(topic, -1, 1, partition_index=number))
+        probe.ask(label, "Fetch", **fetching(topic, isolation_level=1))
+        probe.ask(label, "DescribeProducers", topics=[topic.with_(partition_indexes=[0])])
+
+
+def renewed_sessions(probe: Probe) -> None:
+    """Which requests renew a member's session: each is sent halfway through it, to a group of its own."""
+    topic = probe.topic(2)
+    producer = producer_in("empty", True, probe, topic, 0)
+
+    def renewals(member: groups.Member) -> Iterator[Request]:
+        group_id, member_id, epoch = member
+        yield "", "OffsetCommit", None, groups.committing(topic, member)
+        yield "long metadata", "OffsetCommit", None, groups.committing(topic, member, committed_metadata="m" * 4097)
+        yield "later epoch", "OffsetCommit", None, groups.committing(topic, member._replace(epoch=epoch + 1))
+        yield (
+            "",
+            "TxnOffsetCommit",
+            None,
+            producer.committing(topic, group_id, member_id=member_id, generation_id=epoch),
+        )
+        yield "", "OffsetFetch", 9, offsets_of(group_id, member_id=member_id, member_epoch=epoch)
+        yield "", "Heartbeat", None, groups.as_member(member)
+        yield "", "SyncGroup", None, groups.syncing(member)
+
+    states = {
+        **{f"classic {one}": partial(groups.classic_in, one) for one in ("completing", "stable", "preparing")},
+        "consumer": partial(groups.consumer_in, "stable"),
+    }
+    cases = []
+    for (state, enter), number in product(states.items(), range(len(list(renewals(groups.Member("", "", 0)))))):
+        probe.disconnect("")  # a connection may have only a few members
+        probe.call("ApiVersions", 0)
+        member = enter(probe, topic)
+        cases.append((state, member, list(renewals(member))[number]))
+    probe.wait(25)
+    for _, _, (_, api, version, fields) in cases:
+        probe.call(api, version, **fields)
+    probe.wait(25)
+    for state, member, (label, api, _, _) in cases:
+        if state == "consumer":
+            (group,) = probe.call("ConsumerGroupDescribe", group_ids=[member.group_id]).groups
+        else:
+            (group,) = probe.call("DescribeGroups", groups=[member.group_id]).groups
+        is_member = any(one.member_id == member.member_id for one in group.members)
+        probe.keep(f"is still a member: {state} {label}", api, None, is_member)
+
+
 def aborted_by_administrator(probe: Probe) -> None:
     """WriteTxnMarkers, as `kafka-transactions.sh abort` sends it."""
     cases: dict[str, Fields] = {
@@ -225,8 +296,16 @@ def expired_transactions(probe: Probe) -> None:
     probe.ask("aborted", "Fetch", **fetching(topic, isolation_level=1))
 
 
+HISTORIES = (
+    transaction_values,
+    isolation,
+    last_stable_offsets,
+    renewed_sessions,
+    aborted_by_administrator,
+    expired_transactions,
+)
 SCENARIOS: dict[str, Callable[[Probe], None]] = {
-    **{one.__name__: one for one in (transaction_values, isolation, aborted_by_administrator, expired_transactions)},
+    **{one.__name__: one for one in HISTORIES},
     **{
         f"transaction_v{1 + is_new}_in_{state}": partial(each_request, state, is_new)
         for state in ("unknown", "empty", "ongoing", "committed", "aborted", "fenced")

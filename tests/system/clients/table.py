@@ -104,6 +104,9 @@ CLIENTS: Final[Mapping[str, Client]] = {
         needs=("node", "npm"),
         lacks=_CLASSIC | dict.fromkeys(("snappy", "lz4", "zstd"), _PLUGIN),
     ),
+    "@platformatic/kafka": Client(  # it needs a newer Node.js than Debian's
+        "2.15", _program("{home}/node_modules/.bin/node {home}/with_platformatic.mjs"), needs=("node", "npm")
+    ),
     "franz-go": Client("1.22", _program("{home}/bin/with_franz_go"), needs=("go",)),
     "sarama": Client("1.62", _program("{home}/bin/with_sarama"), needs=("go",), lacks=_CLASSIC),
     "kafka-go": Client(

@@ -132,6 +132,19 @@ def test_the_first_acl_cannot_lock_out_its_creator(store: kafkalite.Store, serve
     assert len(store.admin.acls()) == 2
 
 
+def test_no_later_change_locks_out_its_maker(store: kafkalite.Store, server: kafkalite.Server) -> None:
+    own, other = Acl("User:bob", "ALTER", "CLUSTER", "kafka-cluster"), Acl("User:*", "ALL", "CLUSTER", "kafka-cluster")
+    store.admin.add_acls(own, other)
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "bob", "sasl.password": PASSWORD}
+    with kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote:
+        with pytest.raises(kafkalite.KafkaliteError, match="User:bob could not change the ACLs again"):
+            remote.admin.add_acls(other._replace(permission="DENY"))
+        remote.admin.delete_acls(other)
+        with pytest.raises(kafkalite.KafkaliteError, match="User:bob could not change the ACLs again"):
+            remote.admin.delete_acls(own)
+    assert store.admin.acls() == [own]
+
+
 def test_a_consumer_needs_its_topic_and_its_group(store: kafkalite.Store, server: kafkalite.Server) -> None:
     store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "orders"))
     assert first_of(server, "orders") == "GROUP_AUTHORIZATION_FAILED"

@@ -242,3 +242,23 @@ def test_sizes_and_producers_are_described(client: WireClient, store: kafkalite.
     first, second, third = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions
     assert [(one.producer_id, one.last_sequence) for one in first.active_producers] == [(7, 1)]
     assert (second.active_producers, third.error_code) == ((), 3)
+
+
+@pytest.mark.parametrize("node_id", [0, 7])
+def test_the_broker_has_the_id_that_it_is_given(store: kafkalite.Store, node_id: int) -> None:
+    confluent = pytest.importorskip("confluent_kafka.admin")
+    with kafkalite.serve(store, port=0, node_id=node_id) as server:
+        client = confluent.AdminClient({"bootstrap.servers": server.bootstrap, "log_level": 0})
+        client.create_topics([confluent.NewTopic("t", 1, replica_assignment=[[node_id]])])["t"].result(60)
+        found = client.list_topics(timeout=60)
+        partition = found.topics["t"].partitions[0]
+        assert {*found.brokers, found.controller_id, partition.leader, *partition.replicas, *partition.isrs} == {
+            node_id
+        }
+        (settings,) = client.describe_configs([confluent.ConfigResource("broker", str(node_id))]).values()
+        assert {settings.result(60)[name].value for name in ("node.id", "broker.id")} == {str(node_id)}
+        with kafkalite.connect(f"kafka://{server.bootstrap}") as remote:
+            remote.topic("t").append(b"a")
+            with remote.consumer_group("g", "t") as group:
+                assert [record.value for record in group.poll(timeout=60)] == [b"a"]
+            assert [one.node_id for one in remote.admin.brokers()] == [node_id]

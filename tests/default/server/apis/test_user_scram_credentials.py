@@ -1,5 +1,6 @@
 """Users as Kafka's administrators see and change them (KIP-554)."""
 
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from kafkalite.protocol.apis.alter_user_scram_credentials import (
     ScramCredentialUpsertion,
 )
 from kafkalite.storage.access import users
+from tests.default.server.security.test_authentication import log_in
 from tests.kit.wire_client import WireClient
 
 admin = pytest.importorskip("confluent_kafka.admin")
@@ -46,9 +48,43 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         assert list(users.credentials(engine_of(store), "root")) == ["SCRAM-SHA-256"]
 
 
+@pytest.fixture
+def server(store: kafkalite.Store) -> Iterator[kafkalite.Server]:
+    store.admin.add_user("root", "x")
+    with kafkalite.serve(store, port=0) as running:
+        yield running
+
+
+def test_an_anonymous_client_cannot_add_the_first_user(store: kafkalite.Store) -> None:
+    with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as remote:
+        with pytest.raises(kafkalite.KafkaliteError, match=r"first user.*kafkalite user add"):
+            remote.admin.add_user("bob", "secret")
+        assert remote.admin.users() == []
+
+
+def test_a_remote_store_adds_and_deletes_other_users(server: kafkalite.Server) -> None:
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "root", "sasl.password": "x"}
+    with kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote:
+        remote.admin.add_user("bob", "other")
+        assert remote.admin.users() == ["bob", "root"]
+        remote.admin.delete_user("bob")
+        assert remote.admin.users() == ["root"]
+
+
+def test_a_user_cannot_delete_itself(store: kafkalite.Store, server: kafkalite.Server) -> None:
+    client = connected(server, "root", "x")
+    deletions = [admin.UserScramCredentialDeletion("root", mechanism) for mechanism in (SHA_256, SHA_512)]
+    with pytest.raises(Exception, match="would lock itself out"):
+        client.alter_user_scram_credentials(deletions)["root"].result(60)
+    client.alter_user_scram_credentials(deletions[:1])["root"].result(60)
+    with pytest.raises(Exception, match="would lock itself out"):
+        client.alter_user_scram_credentials(deletions[1:])["root"].result(60)
+    assert store.admin.users() == ["root"]
+
+
 def test_a_user_with_a_short_salt_logs_in(server: kafkalite.Server) -> None:
     added = admin.UserScramCredentialUpsertion("bob", admin.ScramCredentialInfo(SHA_256, 4096), b"secret", b"salt")
-    client = admin.AdminClient({"bootstrap.servers": server.bootstrap, "log_level": 0})
+    client = connected(server, "root", "x")
     client.alter_user_scram_credentials([added])["bob"].result(60)
     assert connected(server, "bob", "secret", "SCRAM-SHA-256").list_topics(timeout=30).brokers
 
@@ -80,6 +116,7 @@ def test_an_invalid_request_changes_nothing(
         upsertions=[one for one in changes if isinstance(one, ScramCredentialUpsertion)],
     )
     with WireClient(server.host, server.port) as client:
+        assert log_in(client, "PLAIN", "root", "x") == 0
         (result,) = client.call(ALTER_USER_SCRAM_CREDENTIALS, request).results
     assert result.error_code == error_code
-    assert bool(store.admin.users()) == (not error_code)
+    assert ("bob" in store.admin.users()) == (not error_code)

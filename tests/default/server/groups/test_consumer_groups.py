@@ -19,7 +19,7 @@ from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartb
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups import patterns
-from kafkalite.server.groups.consumer_groups import ConsumerGroups, HeartbeatOutcome
+from kafkalite.server.groups.consumer_groups import ConsumerGroups, HeartbeatOutcome, TopicAccess
 from kafkalite.storage import group_config
 from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets
 from tests.kit.manual_clock import until
@@ -470,6 +470,18 @@ def test_a_pattern_finds_topics_that_come_later(store: kafkalite.Store, groups: 
     assert client.partitions == {0, 1}
     store.topic("users", partitions=3)
     until(lambda: len((client.beat().assignment or {}).values()) == 2, "it is told of the new topic")
+
+
+def test_a_client_is_not_given_a_new_topic_that_only_another_may_describe(
+    store: kafkalite.Store, groups: ConsumerGroups
+) -> None:
+    clients = [Client(groups, name, subscribed_topic_names=None, subscribed_topic_regex="u.*") for name in "ab"]
+    topic_id = store.topic("users", partitions=2)._state.topic_id
+    assert list(map(len, clients[0].beat().assignment.values())) == [1]
+    request = ConsumerGroupHeartbeatRequest(group_id="g", member_id="b", member_epoch=clients[1].epoch)
+    access = TopicAccess(engine_of(store).positions().catalog, lambda _: False, None)
+    assert not groups.heartbeat(request, "client", "/127.0.0.1", access).assignment
+    assert clients[0].beat().assignment == {topic_id: [0, 1]}
 
 
 def test_members_with_an_assignor_of_their_own_compute_for_clients(

@@ -407,11 +407,21 @@ def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, ve
         assert producers(store) == before
 
 
+def test_an_embedded_reader_waits_from_the_first_record_of_a_transaction(client: WireClient, topic: Any) -> None:
+    producer = Producer(client, 1)
+    assert producer.add() == 0
+    topic.append(b"before")
+    assert (embedded(topic), topic.end_offsets(isolation_level="read_committed")) == ([b"before"], {0: 1})
+    assert producer.send(b"inside") == 0
+    topic.append(b"after")
+    assert (embedded(topic), topic.end_offsets(isolation_level="read_committed")) == ([b"before"], {0: 1})
+
+
 def test_a_transaction_that_begins_after_unpublished_records_does_not_show_them(
     client: WireClient, server: Server, topic: Any
 ) -> None:
     topic.append(b"a")
-    assert Producer(client, 1).add() == 0
+    assert Producer(client, 1).send(b"b") == 0
     engine = server._broker.engine
     ends = [engine.read(server._broker.transactions.stable_end, engine.topic("out"), 0, end) for end in (0, 1, 2)]
     assert ends == [0, 1, 1]

@@ -93,6 +93,31 @@ def test_a_correct_password_authenticates(guarded: kafkalite.Server, mechanism: 
             assert is_closed(client)
 
 
+@pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
+def test_after_the_first_version_of_the_handshake_messages_have_no_header(
+    guarded: kafkalite.Server, store: kafkalite.Store, mechanism: str
+) -> None:
+    def brokers(name: str, password: str) -> Any:
+        def exchange(message: str) -> str:
+            client.socket.sendall(SIZE.pack(len(message.encode())) + message.encode())
+            return client.receive_frame().decode()
+
+        with WireClient(guarded.host, guarded.port) as client:
+            assert client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism), 0).error_code == 0
+            if mechanism == "PLAIN":
+                assert exchange(f"\0{name}\0{password}") == ""
+            else:
+                scram = ScramClient([mechanism], name, password)
+                scram.set_server_first(exchange(scram.get_client_first()))
+                scram.set_server_final(exchange(scram.get_client_final()))
+            return client.call(METADATA, MetadataRequest(topics=None)).brokers
+
+    store.admin.add_user("a", "b")
+    assert brokers("a", "b")
+    with pytest.raises(ConnectionResetError):
+        brokers("alice", WRONG)
+
+
 def test_only_api_versions_is_allowed_before_authentication(client: WireClient) -> None:
     asked = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     assert client.call(API_VERSIONS, asked).error_code == 0
@@ -295,14 +320,14 @@ def test_no_secret_is_logged(guarded: kafkalite.Server, caplog: pytest.LogCaptur
     with WireClient(guarded.host, guarded.port) as client:
         assert log_in(client, "PLAIN", "alice", WRONG) == FAILED
     with WireClient(guarded.host, guarded.port) as client:  # as clients did before Kafka 1.0: without a header
-        assert client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"), 0).error_code == 35
+        assert client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"), 0).error_code == 0
         client.socket.sendall(SIZE.pack(len(message)) + message)
         assert is_closed(client)
     with WireClient(guarded.host, guarded.port) as client:  # a length that promises more than there is
         request = b"\0\x24\0\0" + bytes(4) + b"\xff\xff" + b"\0\0\x01\0" + message
         client.socket.sendall(SIZE.pack(len(request)) + request)
         assert is_closed(client)
-    assert len(caplog.records) == 3
+    assert len(caplog.records) == 4
     assert not [text for text in map(str, caplog.messages) if WRONG in text or WRONG.encode().hex() in text]
 
 

@@ -17,6 +17,7 @@ from kafkalite.protocol.api import Api
 from kafkalite.protocol.apis import APIS
 from kafkalite.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
 from kafkalite.protocol.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.protocol.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
 from kafkalite.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
@@ -32,13 +33,13 @@ from kafkalite.protocol.apis.offset_commit import OFFSET_COMMIT
 from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH
 from kafkalite.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
 from kafkalite.protocol.apis.txn_offset_commit import TXN_OFFSET_COMMIT
+from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
 
-LAST_FOR_CLIENTS: Final = {ADD_PARTITIONS_TO_TXN.key: 3}
-"""The last version, where the later ones are for brokers."""
+UNSUPPORTED: Final = (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT)
 LEAVES_OUT: Final = {LIST_GROUPS.key, LIST_TRANSACTIONS.key}
 """These leave out what a client may not see, which is no error."""
 VALUES: Final = {
@@ -48,11 +49,12 @@ VALUES: Final = {
     "records": sent(b"1"), "acks": -1, "session_timeout_ms": 10_000, "transaction_timeout_ms": 10_000,
     "resource_type": 2, "operation": 3, "permission_type": 3, "resource_type_filter": 2, "config_operation": 1,
     "subscribed_topic_names": "t", "method": "Topics.get", "arguments": msgpack.packb({"name": "t"}),
+    "entity_type": "user", "resource_types": 2,
     "count": 2, "num_partitions": 1, "replication_factor": 1, "partition_max_bytes": 1000,
 }  # fmt: skip
 """What a request says in the fields of these names."""
 
-LISTS: Final = ("coordinator_keys", "subscribed_topic_names")
+LISTS: Final = ("coordinator_keys", "subscribed_topic_names", "resource_types")
 """Fields with a default that say something nevertheless."""
 
 
@@ -113,7 +115,7 @@ def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
     store: kafkalite.Store, client: WireClient, key: int
 ) -> None:
     api, refusals = APIS[key], set(AUTHORIZATION_ERRORS.values())
-    version = LAST_FOR_CLIENTS.get(key, api.last)
+    version = api.last
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     found = codes(client.call(api, request, version))
@@ -127,6 +129,23 @@ def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
     assert not codes(client.call(api, request, version)) & refusals
 
 
+def test_every_advertised_version_is_served(store: kafkalite.Store) -> None:
+    """No version is refused as such. The differential suite compares their responses with Kafka's."""
+    topic_id, refusals = store.topic("t")._state.topic_id, {*AUTHORIZATION_ERRORS.values(), *UNSUPPORTED}
+    refused = []
+    with kafkalite.serve(store, port=0) as server, WireClient(server.host, server.port) as first:
+        for row in first.call(API_VERSIONS, ApiVersionsRequest(), 0).api_keys:
+            api = APIS[row.api_key]
+            for version in range(row.min_version, row.max_version + 1):
+                with WireClient(server.host, server.port) as client:
+                    request = request_of(api.request, version, topic_id)
+                    if hasattr(request, "group_id"):  # a new member would wait for the previous one
+                        request.group_id = f"g{api.key}-{version}"
+                    if codes(client.call(api, request, version)) & refusals:
+                        refused.append((api.request.__name__, version))
+    assert refused == [("ProduceRequest", version) for version in range(3)]  # as by Kafka; see `api_versions`
+
+
 @pytest.mark.parametrize(
     "api",
     [OFFSET_COMMIT, OFFSET_FETCH, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, TXN_OFFSET_COMMIT],
@@ -135,7 +154,7 @@ def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
 def test_a_request_about_several_resources_needs_all_its_permissions(
     store: kafkalite.Store, client: WireClient, api: Api
 ) -> None:
-    version = LAST_FOR_CLIENTS.get(api.key, api.last)
+    version = api.last
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].permissions.items()]
     for missing in rights:
@@ -154,7 +173,7 @@ def test_no_response_depends_on_resources_that_the_client_may_not_see(
     def responses() -> dict[str, Any]:
         found = {}
         for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions):
-            for version in {api.first, min(LAST_FOR_CLIENTS.get(api.key, api.last), api.last)}:
+            for version in {api.first, min(api.last, api.last)}:
                 request = request_of(api.request, version, NO_UUID)
                 found[f"{api.request.__name__} {version}"] = client.call(api, request, version)
         return found

@@ -498,6 +498,36 @@ def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, manual_c
             topic.append(b"b")
 
 
+@pytest.mark.parametrize(
+    ("settings", "left"),
+    [
+        ({"max_compaction_lag_ms": 100}, [[b"2", None]] * 3),
+        ({"min_cleanable_dirty_ratio": 0.01}, [[b"2", None]] * 3),
+        ({"segment_ms": 100}, [[b"2", None]] * 3),
+        ({"min_compaction_lag_ms": 20_000}, [[b"1", b"2", None], [b"2", None], [b"2", None]]),
+        ({"delete_retention_ms": 20_000}, [[b"2", None], [b"2", None], [b"2"]]),
+        ({}, [[b"1", b"2", None]] * 3),
+    ],
+    ids=str,
+)
+def test_a_topic_that_tunes_its_compaction_is_checked_as_often_as_in_kafka(
+    open_store: Open, tmp_path: Path, manual_clock: ManualClock, settings: dict[str, Any], left: list[Any]
+) -> None:
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic, other = store.topic("t", cleanup_policy="compact", config=settings), store.topic("u", retention_ms=0)
+    other.append(b"old")
+    for key, value in ((b"a", b"1"), (b"a", b"2"), (b"b", None)):
+        topic.append(value, key=key)
+    for expected in left:
+        manual_clock.advance(15)
+        assert [record.value for record in topic.read()] == expected
+    assert other.beginning_offsets() == {0: 0}
+    for _ in range(17):
+        topic.append(b"3", key=b"a")
+        manual_clock.advance(15)
+    assert other.beginning_offsets() == {0: 1}, "early compaction postponed the regular cleaning"
+
+
 def start_of(store: kafkalite.Store) -> int:
     """Where topic `t` starts, without opening a handle for it."""
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
