@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 from kafkalite.errors import ConfigError
 from kafkalite.model import SettingInfo
+from kafkalite.scalars import plain
 
 Scope = Literal["store", "topic", "producer", "group", "group_config", "server", "cluster"]
 
@@ -77,7 +78,7 @@ class Setting(NamedTuple):
         """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
         if self.name.endswith("_location"):
             refuse_pem(self.name, value)
-        value = self._convert(value)
+        value = self._convert(plain(value))
         if self.type in (int, float):
             least, greatest = self.valid
             if not least <= value <= greatest and not value == self.default == -1:

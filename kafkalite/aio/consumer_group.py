@@ -21,6 +21,7 @@ from kafkalite.api.batches import RecordBatch
 from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
 from kafkalite.model import Record, TopicPartition
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import CALLBACKS, COMMITS
 from kafkalite.system.loop.waiting import nothing_yet
@@ -40,6 +41,7 @@ LOOP_CHECK_SECONDS: Final = 1.0
 """How often a thread that waits for a callback checks that the loop is still open."""
 
 
+@accepts_numpy
 class ConsumerGroup(Generic[K, V]):
     """A member of a consumer group, created by `Store.consumer_group`.
 

@@ -23,6 +23,7 @@ from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
@@ -513,6 +514,7 @@ class Producer:
 
     # Ending
 
+    @accepts_numpy
     async def flush(self, timeout: float | None = None) -> None:
         """Commit all records sent so far, and wait for their outcome.
 

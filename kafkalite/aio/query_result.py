@@ -57,7 +57,7 @@ class QueryResult(AsyncIterator[sync.Row]):
         return self._result
 
     def __repr__(self) -> str:
-        return repr(self._result)
+        return f"<aio.QueryResult with {', '.join(self.columns)}>"  # fetching rows would block the event loop
 
     arrow = in_own_thread(sync.QueryResult.arrow)
     df = in_own_thread(sync.QueryResult.df)

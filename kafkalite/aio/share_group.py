@@ -17,6 +17,7 @@ from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.waiting import nothing_yet
 
@@ -25,6 +26,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 
+@accepts_numpy
 class ShareGroup(Generic[K, V]):
     """A member of a share group: a job queue over topics (KIP-932).
 

@@ -34,6 +34,7 @@ from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, Top
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import CompactReport, Position, Progress, Raw, Record, Until
+from kafkalite.scalars import accepts_numpy
 from kafkalite.storage.copy.backup import BackupReport
 from kafkalite.storage.repair.check import Report
 from kafkalite.system import lifecycle
@@ -49,6 +50,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 
+@accepts_numpy
 class Store:
     """An open store, returned by `kafkalite.aio.connect`. The tasks of one event loop at a time may share it.
 
@@ -252,7 +254,8 @@ class Store:
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
 
         Returns:
             An asynchronous iterator of records, ordered within each partition. It behaves like the one from

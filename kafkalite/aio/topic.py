@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from kafkalite.aio.forwarding import as_lookup, in_thread
+from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
@@ -18,6 +18,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.threads import MAINTENANCE
 from kafkalite.system.loop.waiting import nothing_yet
@@ -29,6 +30,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
+@accepts_numpy
 class Topic(Generic[K, V]):
     """A handle to a topic, returned by `await Store.topic(...)`. Tasks may share it.
 
@@ -177,7 +179,7 @@ class Topic(Generic[K, V]):
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
-            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`, or `values` is a table.
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
@@ -194,6 +196,8 @@ class Topic(Generic[K, V]):
         if commit.appends or commit.expectations:
             await self._commit(commit)
         return self._sync._ranges(commit)
+
+    append_table = in_own_thread(sync.Topic.append_table)
 
     def _commit(self, commit: Commit) -> Awaitable[object]:
         return self._appender.submit(commit, sum(len(one.batch.payload) for one in commit.appends))
@@ -285,7 +289,8 @@ class Topic(Generic[K, V]):
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -327,7 +332,8 @@ class Topic(Generic[K, V]):
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 

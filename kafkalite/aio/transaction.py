@@ -19,6 +19,7 @@ from kafkalite.api import transaction as sync
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system.loop.threads import settled
 
 K = TypeVar("K")
@@ -26,6 +27,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 
+@accepts_numpy
 class Transaction:
     """Records and consumer offsets that are committed atomically.
 

@@ -59,6 +59,7 @@ from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import log
 from kafkalite.model import Record, TopicPartition
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import NO_LOGS, Wait
@@ -724,6 +725,7 @@ class ConsumerGroup(Generic[K, V]):
 
     # Workers
 
+    @accepts_numpy
     def run(
         self,
         handler: Callable[[Record[K, V]], object] | Callable[[Record[K, V], Any], object],

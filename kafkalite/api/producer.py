@@ -30,7 +30,7 @@ from kafkalite.api.writing.delivery import (
     delivery_of,
     tokens,
 )
-from kafkalite.common.encoder import TopicEncoder, check_timestamp, header_size, header_tuple
+from kafkalite.common.encoder import TopicEncoder, check_timestamp, checked_column, header_size, header_tuple
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
@@ -52,6 +52,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
+from kafkalite.scalars import plain
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -296,7 +297,7 @@ class Producer:
             try:
                 target.buffer.topic.log_id(partition)
             except UnknownPartitionError:
-                target.encoder.check_partition(partition)
+                target.encoder.check_partition(partition := plain(partition))
         while True:
             if (chosen := partition) is None:
                 chosen = target.buffer.sticky if key is None else target.partitions[key]
@@ -496,9 +497,12 @@ class Producer:
         target = self._recent_target(topic)
         buffer = target.buffer
         if partition is not None:
-            target.encoder.check_partition(partition)
+            target.encoder.check_partition(partition := plain(partition))
         due_ms = due_time(delay, deliver_at, self._writer)
-        streams = [None if column is None else iter(column) for column in (values, keys, headers, timestamps_ms)]
+        streams = [
+            None if column is None else iter(checked_column(column))
+            for column in (values, keys, headers, timestamps_ms)
+        ]
         batches: list[PendingBatch] = []
         for first in range(0, sys.maxsize, STREAM_RECORDS):
             taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]

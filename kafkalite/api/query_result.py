@@ -6,13 +6,16 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
 
-from kafkalite.errors import UnsupportedError
+from kafkalite.api.display import Preview, counted
+from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
 
 if TYPE_CHECKING:
     import pandas as pd
     import polars as pl
     import pyarrow as pa
+
+SHOWN_ROWS = 20
 
 
 class Row(tuple[Any, ...]):
@@ -62,7 +65,8 @@ class Row(tuple[Any, ...]):
 @lru_cache(maxsize=64)
 def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Sequence[Any]], Row]:
     """Return the class of rows with these columns. Only rows with a key have room for attributes."""
-    return type("Row", (Row,), {"columns": columns} | ({} if has_key else {"__slots__": ()}))
+    names = {"columns": columns, "_fields": columns}  # pandas looks for the fields of a named tuple
+    return type("Row", (Row,), names | ({} if has_key else {"__slots__": ()}))
 
 
 def _row(columns: tuple[str, ...], change: RowChange) -> Row:
@@ -99,7 +103,10 @@ class RowSource(Protocol):
         """Problems that did not stop the query."""
 
     def rows(self) -> Iterator[Sequence[Any]]:
-        """Run the query, and yield its rows: all as tuples of values, or all as `RowChange` objects."""
+        """Run the query, and yield its rows: all as tuples of values, or all as `RowChange` objects.
+
+        For a finite result, each call begins with the same 1,000 rows, and only reading further consumes any.
+        """
 
     def table(self, table_format: TableFormat) -> Any:
         """Run the query, and return its result as a table of this library."""
@@ -108,7 +115,8 @@ class RowSource(Protocol):
 class QueryResult(Iterator[Row]):
     """The result of `Store.sql`. Iterate over its rows or convert it to a table, while the store is open.
 
-    Iteration raises `QueryError` if DuckDB cannot finish the query.
+    Iteration raises `QueryError` if DuckDB cannot finish the query. Printing a result, or displaying it in Jupyter,
+    starts the query and shows its first rows without consuming them.
 
     Attributes:
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
@@ -138,7 +146,24 @@ class QueryResult(Iterator[Row]):
         return next(self._rows)
 
     def __repr__(self) -> str:
-        return f"<QueryResult with {', '.join(self.columns)}>"
+        return self._preview().text()
+
+    def _repr_html_(self) -> str:
+        return self._preview().html()
+
+    def _preview(self) -> Preview:
+        """Start a query that ends, and return its first rows."""
+        if self.is_endless:
+            return Preview(self.columns, (), "(a streaming query: iterate over it for its rows)")
+        try:
+            rows = list(islice(self._source.rows(), SHOWN_ROWS + 1))
+        except KafkaliteError as error:
+            return Preview((), (), f"<QueryResult: {error!r}>")
+        count = counted(len(rows), "row") if len(rows) <= SHOWN_ROWS else f"the first {SHOWN_ROWS} rows"
+        return Preview(self.columns, rows[:SHOWN_ROWS], f"({'; '.join([count, *self.warnings])})")
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.arrow().__arrow_c_stream__(requested_schema)
 
     def arrow(self) -> "pa.Table":
         """Run the query to completion.

@@ -10,6 +10,7 @@ from typing import Any, Final
 from kafkalite.backend import MAX_DELAY_MS
 from kafkalite.errors import ConfigError
 from kafkalite.model import Record
+from kafkalite.scalars import plain
 from kafkalite.system import clock
 
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
@@ -51,6 +52,7 @@ class Backoff:
     jitter: float = 0.2
 
     def __post_init__(self) -> None:
+        vars(self).update({name: plain(value) for name, value in vars(self).items()})
         _check("initial", self.initial, 0, MAX_SECONDS)
         _check("factor", self.factor, 1, 1000, "a number")
         _check("maximum", self.maximum, self.initial, MAX_SECONDS)
@@ -98,7 +100,7 @@ class _Delay(Exception):  # noqa: N818  (an instruction, like StopIteration)
     def __init__(self, delay: float | timedelta | str) -> None:
         name = f"{type(self).__name__}'s delay"
         given = _from_header(name, delay) if isinstance(delay, str) else delay
-        seconds = given.total_seconds() if isinstance(given, timedelta) else given
+        seconds = given.total_seconds() if isinstance(given, timedelta) else plain(given)
         if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
             seconds = 0
         _check(name, seconds, 0, MAX_SECONDS, "a timedelta, or seconds")

@@ -27,6 +27,7 @@ from kafkalite.backend import (
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -356,6 +357,7 @@ class ShareGroup(Generic[K, V]):
 
     # Workers
 
+    @accepts_numpy
     def run(
         self,
         handler: Callable[[ShareRecord[K, V]], object] | Callable[[ShareRecord[K, V], Any], object],

@@ -27,6 +27,7 @@ from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError,
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.local.files import local_engine
 from kafkalite.model import CompactReport, Durability, Position, Raw, Record, Until
+from kafkalite.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
@@ -277,7 +278,8 @@ class Store:
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
 
         Returns:
             An iterator of records, ordered within each partition. It behaves like the one from `Topic.read`.
@@ -346,6 +348,7 @@ class Store:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
             raise UnsupportedError(str(error)) from error  # the message names the extra
+        parameters = plain_parts(tuple(parameters) if isinstance(parameters, list) else parameters)
         return QueryResult(run(self, query, parameters, topics))
 
     # Producers

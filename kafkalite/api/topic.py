@@ -6,13 +6,15 @@ may share it.
 """
 
 import base64
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records
+from kafkalite.api.display import Tail, counted
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
@@ -26,6 +28,7 @@ from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import (
     ConfigError,
+    KafkaliteError,
     NotScheduledError,
     OffsetOutOfRangeError,
     TopicSettingsError,
@@ -47,6 +50,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _new = tuple.__new__
+SHOWN_RECORDS = 5
 
 
 @lifecycle.guarded()
@@ -73,7 +77,22 @@ class Topic(Generic[K, V]):
         self._encoder: TopicEncoder[K, V] = TopicEncoder(state, key, value, partial(_current, self._backend))
 
     def __repr__(self) -> str:
-        return f"<Topic {self.name!r}, {self._state.partition_count} partitions, of {self._store!r}>"
+        return self._summary(with_size=not self._backend.is_remote)  # a request could take a minute
+
+    def _summary(self, *, with_size: bool) -> str:
+        size = ""
+        with suppress(KafkaliteError):
+            if with_size:
+                starts, ends = self.beginning_offsets(), self.end_offsets()
+                size = f", {counted(sum(ends.values()) - sum(starts.values()), 'offset')}"
+        return f"<Topic {self.name!r}, {counted(self._state.partition_count, 'partition')}{size}, of {self._store!r}>"
+
+    def _repr_html_(self) -> str | None:
+        """Show the last records in Jupyter. With None, it shows the `repr`."""
+        with suppress(KafkaliteError):
+            last = Tail(self.tail(-(-SHOWN_RECORDS // self.partition_count))).preview()
+            return last._replace(note=f"The last records of {self._summary(with_size=True)}: {last.note}").html()
+        return None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._store, self.name, self.key_serde, self.value_serde)
@@ -271,7 +290,7 @@ class Topic(Generic[K, V]):
 
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
-            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`, or `values` is a table.
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
@@ -336,6 +355,54 @@ class Topic(Generic[K, V]):
             number, offsets = log_ids.index(append.log_id), commit.offsets_of(index)
             ranges[number] = range(ranges[number].start if number in ranges else offsets[0], offsets[-1] + 1)
         return ranges
+
+    def append_table(self, table: Any, *, key: str | None = None, timestamp: str | None = None) -> int:
+        """Append one record for each row of a table, with all of its columns as the value's fields.
+
+        Unless the handle has another value type, values are JSON objects, in which NaN becomes null. The columns' types
+        are stored in the topic `_sql`, so that SQL returns timestamps, dates and decimals as such.
+
+        Each commit has up to 10,000 rows, so this is not atomic. A table in memory is checked before the first commit,
+        and a stream as it is read. If rows were stored before an error, a note on the error has their number.
+
+        Args:
+            table: A pandas or Polars DataFrame, a `QueryResult`, or any object with `__arrow_c_stream__`. A pandas
+                index is stored as columns, unless it is unnamed and has integers.
+            key: The column of the keys. Without a key type, they are stored as text.
+            timestamp: The column of the timestamps: times, dates, ISO 8601 text, or integers, which are milliseconds
+                since the Unix epoch. Times without a zone are UTC. Defaults to now.
+
+        Returns:
+            The number of records.
+
+        Raises:
+            ConfigError: `key` or `timestamp` is not a column, or a timestamp is null or invalid.
+            SerializationError: `table` is not a table, or a row cannot be stored exactly, as with nanoseconds.
+            UnsupportedError: The `sql` extra is missing.
+            KafkaliteError: As in `append_many`.
+        """
+        try:
+            from kafkalite.api.writing.tables import TableRows  # noqa: PLC0415  (it needs the extra)
+        except ModuleNotFoundError as error:
+            raise UnsupportedError(missing_extra("append_table()", "sql", error)) from error
+        self._handle.check_writable()
+        rows, stored = TableRows(table, key, timestamp, (self.key_serde, self.value_serde)), 0
+        commits: Iterable[Commit] = (
+            self._prepare_append_many(values, keys, None, times, None, None, None, None, None)
+            for values, keys, times in rows
+        )
+        try:
+            for commit in list(commits) if isinstance(table, Sized) else commits:
+                if not stored:
+                    rows.store_types(self._store, self)
+                self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+                self._ranges(commit)  # raises its error
+                stored += sum(one.batch.count for one in commit.appends)
+        except BaseException as error:
+            if stored:
+                error.add_note(f"The first {counted(stored, 'row')} of the table are in {self.name!r}.")
+            raise
+        return stored
 
     def scheduled(self) -> Iterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.
@@ -462,7 +529,8 @@ class Topic(Generic[K, V]):
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -497,7 +565,8 @@ class Topic(Generic[K, V]):
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -559,7 +628,8 @@ class Topic(Generic[K, V]):
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records.
+                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
+                select records by their timestamps, use `Store.sql`.
 
         Returns:
             A reader of Arrow record batches.
@@ -584,13 +654,13 @@ class Topic(Generic[K, V]):
                 partitions backward until it has found them.
 
         Returns:
-            An iterator of records, oldest first within each partition.
+            An iterator of records, oldest first within each partition. Printing it shows them without consuming them.
 
         Raises:
             ConfigError: `n` is negative or not an integer.
         """
         _check_tail(n)
-        return Batches[K, V](self._tail_reader(n, key), self._store).records()
+        return Tail(Batches[K, V](self._tail_reader(n, key), self._store).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:

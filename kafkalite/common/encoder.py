@@ -28,7 +28,9 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORD
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, serialize_column
+from kafkalite.formats.serde.base import brief
 from kafkalite.model import Headers
+from kafkalite.scalars import plain
 from kafkalite.system import clock
 
 K = TypeVar("K")
@@ -75,11 +77,23 @@ def header_size(headers: HeaderTuple) -> int:
 
 def check_timestamp(timestamp_ms: Any) -> int:
     """Check a record's timestamp: milliseconds since 1970 UTC, not negative. Raises `ConfigError`."""
+    if type(timestamp_ms) is not int:
+        timestamp_ms = plain(timestamp_ms)
     if type(timestamp_ms) is not int or not 0 <= timestamp_ms < INT64_LIMIT:
         raise ConfigError(
             f"timestamp_ms={timestamp_ms!r} is not valid: pass milliseconds since 1970 UTC as an int, 0 or more"
         )
     return timestamp_ms
+
+
+def checked_column(column: Iterable[V]) -> Iterable[V]:
+    """Raise `ConfigError` for what can be iterated over, but does not yield one item for each record."""
+    kind = type(column)
+    if kind is not list and (hasattr(kind, "columns") or hasattr(kind, "read_next_batch")):
+        raise ConfigError(f"a {kind.__name__} is a table: use topic.append_table(table), which keeps its columns")
+    if kind is not list and isinstance(column, str | bytes | Mapping):
+        raise ConfigError(f"{brief(column)} is a single {kind.__name__}: pass a list with one item for each record")
+    return column
 
 
 def too_large(state: TopicState, size: int) -> RecordTooLargeError:
@@ -320,7 +334,7 @@ class TopicEncoder(Generic[K, V]):
             partition = 0
         is_plain = keys is None and headers is None and timestamps_ms is None and due_ms is None
         if is_plain and partition is not None and not self.state.is_compacted:
-            values = values if isinstance(values, list | tuple) else list(values)
+            values = values if isinstance(values, list | tuple) else list(checked_column(values))
             batch = self._plain_bytes(values)
             if batch is not None:
                 return [(partition, batch, ())]
@@ -365,7 +379,7 @@ class TopicEncoder(Generic[K, V]):
 
         With `due_ms`, the records get schedule ids. Unless it is 0, their timestamp defaults to it.
         """
-        given = values if isinstance(values, list | tuple) else list(values)
+        given = values if isinstance(values, list | tuple) else list(checked_column(values))
         count = len(given)
         raw = serialize_column(self.value_serde, given, "values", first)
         raw_keys = (
@@ -387,8 +401,7 @@ class TopicEncoder(Generic[K, V]):
             and count
             and (set(map(type, stamps)) != {int} or min(stamps) < 0 or max(stamps) >= INT64_LIMIT)
         ):
-            for stamp in stamps:
-                check_timestamp(stamp)
+            columns.stamps = list(map(check_timestamp, stamps))
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size)
         return columns
@@ -521,7 +534,7 @@ def _bytes_of(column: Sequence[bytes | None]) -> int:
 
 def _column_of_length(column: Iterable[Any], count: int, name: str) -> list[Any]:
     """Return a column as a list, which must have one entry for each value."""
-    found = list(islice(column, count + 1))
+    found = list(islice(checked_column(column), count + 1))
     if len(found) != count:
         more = "more" if len(found) > count else len(found)
         raise ConfigError(f"{name}= has {more} entries for {count} values: pass one per value, which may be None")

@@ -9,6 +9,7 @@ from kafkalite.api.store import Store, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings, resolved
 from kafkalite.errors import ClosedError, ConfigError, GroupNotFoundError
 from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.scalars import accepts_numpy
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
 from kafkalite.server.faults import Fault, Faults
@@ -34,6 +35,7 @@ ERROR_APIS: Final = (
 """The APIs that can return an injected error."""
 
 
+@accepts_numpy
 class ControlledServer:
     """A server on a free loopback port that fails on demand. The `kafkalite_server` fixture provides one.
 

@@ -22,6 +22,7 @@ from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.protocol.apis.api_versions import ApiVersion
+from kafkalite.scalars import accepts_numpy
 from kafkalite.server import forwarding
 from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.broker import Broker
@@ -97,6 +98,7 @@ def tls_of(cert: StrPath | None, key: StrPath | None) -> ssl.SSLContext | None:
     return None if cert is None else server_context(cert, key)
 
 
+@accepts_numpy
 class Server:
     """A running Kafka-protocol server, returned by `kafkalite.serve`. It is a context manager.
 

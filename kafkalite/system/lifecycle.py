@@ -37,6 +37,7 @@ from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite.errors import InterruptedCallError
+from kafkalite.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -109,6 +110,8 @@ def call(method: F, *, is_resumable: bool = False) -> F:
     def guard(self: object, /, *args: Any, **kwargs: Any) -> Any:
         if not same_process[0]:
             notice_fork()
+        if "numpy" in sys.modules and (args or kwargs):
+            args, kwargs = plain_arguments(method, args, kwargs, 1)
         if threading.get_ident() != main.ident:
             return method(self, *args, **kwargs)
         outer = main.call

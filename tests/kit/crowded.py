@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
+import pyarrow as pa
+
 import kafkalite
 from kafkalite import Acl, Store, Topic, TopicPartition
 
@@ -192,6 +194,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "delete a key": _on("events", lambda topic: topic.append(b"value", key=b"gone") and topic.delete_key(b"gone")),
     "look up a missing key": _on("events", lambda topic: topic.get(b"missing")),
     "read a topic": lambda store: partial(lambda name: list(store.read([name])), _new_topic(store)),
+    "append_table": _on("events", lambda topic: topic.append_table(pa.table({"id": ["a"]}), key="id")),
     "tail": _on("events", lambda topic: list(topic.tail(1))),
     "end offsets": _on("events", lambda topic: topic.end_offsets()),
     "offsets for a time": _on("events", lambda topic: topic.offsets_for_time(datetime.now(UTC))),

@@ -22,7 +22,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "errors version",
+    "errors scalars version",
     "model log stats",
     "config",
     "formats",
@@ -79,6 +79,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
         "formats.decoded": "writes decoded values as JSON",
         "formats.tables": "infers fields, and decodes those that a query needs",
+        "api.writing.tables": "columns of JSON, and the stored types",
         "protocol.signatures": "the typed arguments and results of the Admin API",
         "sql": "the definitions, checkpoints and state of persistent queries",
         "console": "validates requests, and formats JSON without changing its numbers",
@@ -87,6 +88,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.tables.layout": "converts records to Arrow (extra `sql`)",
         "formats.tables.kinds": "the types of its columns",
         "formats.tables.declared": "the types that a user declares",
+        "api.writing.tables": "`Topic.append_table`, imported when used",
+        "cli.table_files": "reads CSV and Parquet for `produce`, imported when used",
         "api.export.arrow": "`Topic.to_arrow`, imported when used",
         "api.export.parquet": "`QueryResult.to_parquet`, imported when used",
         "api.topic": "the return type of `to_arrow`",

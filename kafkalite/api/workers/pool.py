@@ -313,7 +313,7 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
             f"at a time: {workers - partitions} will have nothing to do; add partitions with "
             "topic.alter(partitions=...), or use a share group, whose workers take records from the same partitions",
             RuntimeWarning,
-            stacklevel=4,
+            stacklevel=5,
         )
 
 

@@ -17,6 +17,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import ScheduledRecord
+from kafkalite.scalars import plain
 from kafkalite.system import clock
 
 
@@ -29,7 +30,7 @@ def due_time(delay: float | timedelta | None, deliver_at: datetime | None, write
         return None
     now_ns = clock.wall_ns()
     if deliver_at is None:
-        seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        seconds = delay.total_seconds() if isinstance(delay, timedelta) else plain(delay)
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
             raise ConfigError(
                 f"delay={delay!r} is not valid: pass seconds or a timedelta, 0 or more; deliver_at= may be in the past"

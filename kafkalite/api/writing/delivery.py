@@ -18,6 +18,7 @@ from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import log
 from kafkalite.model import OffsetRanges, Record, RecordMetadata
+from kafkalite.scalars import plain
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -91,7 +92,7 @@ class Delivery(Generic[T]):
         """
         pending = self._pending
         if timeout is not None:
-            check_timeout(timeout)
+            check_timeout(timeout := plain(timeout))
         if not pending.is_done:
             _wait(pending, Deadline(timeout))
             if not pending.is_done:

@@ -1,4 +1,4 @@
-r"""`kafkalite produce`: send one record per line of standard input or of files.
+r"""`kafkalite produce`: send one record per line of standard input or of files, or per row of a table.
 
 A line that cannot be sent is reported with its file and number. The other lines are sent, and the command fails at the
 end. A `Producer` sends the lines. It commits batches within `linger_ms` of their first line, so typed lines appear
@@ -6,7 +6,7 @@ immediately.
 """
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from io import BufferedIOBase
 from pathlib import Path
@@ -22,12 +22,13 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, connect, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
-from kafkalite.errors import ClosedError
+from kafkalite.errors import ClosedError, missing_extra
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
 CHUNK_BYTES: Final = 1 << 18
 STANDARD_INPUT: Final = "-"
+TABLES: Final = ("csv", "tsv", "parquet")
 
 Read = Callable[[bytes], Line]
 
@@ -36,7 +37,7 @@ Read = Callable[[bytes], Line]
     cls=StoreCommand,
     epilog=examples(
         "echo hello | kafkalite produce shop.klite greetings --create",
-        "kafkalite produce shop.klite orders -K , orders.csv",
+        "kafkalite produce shop.klite orders orders.csv --key-column customer --timestamp-column placed",
         r"kafkalite produce shop.klite orders -f '%k\t%v' -z zstd < orders.tsv",
         "kafkalite consume old.klite orders --json | kafkalite produce shop.klite orders --json",
         "echo | kafkalite produce shop.klite orders -k alice -Z",
@@ -55,6 +56,9 @@ Read = Callable[[bytes], Line]
 )
 @click.option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this text.")
 @click.option("--json", "is_json", is_flag=True, help="A line is a JSON object, as `consume --json` prints it.")
+@click.option("--table", type=click.Choice(TABLES), help="Read a table of this format, whatever the file's name.")
+@click.option("--key-column", metavar="NAME", help="The table's column with the keys.")
+@click.option("--timestamp-column", metavar="NAME", help="The table's column with the timestamps.")
 @click.option("-k", "--key", metavar="TEXT", help="The key for lines that have none.")
 @click.option(
     "-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for each record. May be repeated."
@@ -74,6 +78,9 @@ def produce(
     template: str | None,
     key_delimiter: str | None,
     is_json: bool,
+    table: str | None,
+    key_column: str | None,
+    timestamp_column: str | None,
     key: str | None,
     headers: Sequence[str],
     partition: int | None,
@@ -84,10 +91,13 @@ def produce(
     quiet: bool,
     settings: dict[str, str],
 ) -> None:
-    r"""Send the lines of FILES, or of standard input, to a topic.
+    r"""Send the lines or rows of FILES, or of standard input, to a topic.
 
     Each line is a value, unless --format, --key-delimiter or --json describe it. The key determines the partition, as
     in Kafka. From JSON lines, key, value, headers and timestamp_ms are used; topic, partition and offset are ignored.
+
+    Without these options, a file named *.csv, *.tsv (with a header; also .gz, .zst) or *.parquet is a table. Each row
+    becomes a JSON object. That needs the `sql` extra.
 
     -c sets producer settings, such as -c linger.ms=100.
     """  # fmt: skip
@@ -99,22 +109,61 @@ def produce(
         raise click.UsageError(str(error)) from error
     if compression:
         settings = {**settings, "compression.type": compression}
+    names = files or [STANDARD_INPUT]
+    has_lines = template is not None or key_delimiter is not None or is_json
+    forms = [table or (None if has_lines else _table_format(name)) for name in names]
+    if not all(forms) and (any(forms) or key_column or timestamp_column):
+        raise click.UsageError("not every input is a table: pass --table, or send lines in a command of their own")
+    if all(forms) and (has_lines or common != Line() or partition is not None or nulls or delay or settings):
+        raise click.UsageError(
+            "a table takes only --key-column and --timestamp-column: remove the options for lines and the producer, "
+            r"or pass -f '%v\n' to send the file's lines"
+        )
     with connect(store) if create else open_store(store, write=True) as opened:
         try:
-            opened.topic(topic) if create else get_topic(opened, topic)
+            found = opened.topic(topic) if create else get_topic(opened, topic)
         except CommandFailedError as error:
             raise CommandFailedError(f"{error}; pass --create to create it") from error
+        if all(forms):
+            _send_tables(found, zip(names, map(str, forms), strict=True), key_column, timestamp_column, quiet=quiet)
+            return
         started = perf_counter()
         with opened.producer(config=settings) as producer:
             sender = _Sender(producer, topic, common._replace(partition=partition), read, seconds, nulls=nulls)
             if not files and not quiet and sys.stdin.isatty():
                 output.print_message(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
-            for name in files or [STANDARD_INPUT]:
+            for name in names:
                 sender.send_all(name, end)
         if not quiet:
             output.print_message(sender.summary(perf_counter() - started))
     if sender.failed:
         fail()
+
+
+def _table_format(name: str) -> str | None:
+    suffix = Path(name.lower().removesuffix(".gz").removesuffix(".zst")).suffix[1:]
+    return suffix if suffix in TABLES else None
+
+
+def _send_tables(
+    topic: kafkalite.Topic[Any, Any],
+    files: Iterable[tuple[str, str]],
+    key: str | None,
+    timestamp: str | None,
+    *,
+    quiet: bool,
+) -> None:
+    try:
+        from kafkalite.cli import table_files  # noqa: PLC0415  (it needs the extra)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(missing_extra("reading a table", "sql", error)) from error
+    for name, form in files:
+        started = perf_counter()
+        rows = output.plural(table_files.append(topic, name, form, key, timestamp), "row")
+        if not quiet:
+            output.print_message(
+                f"{rows} of {name} to {topic.name} in {output.format_duration(perf_counter() - started)}"
+            )
 
 
 def _reader(template: str | None, key_delimiter: str | None, *, is_json: bool) -> tuple[Read, bytes]:

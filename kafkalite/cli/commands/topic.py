@@ -112,9 +112,13 @@ def list_(store: str, *, match: str, as_json: bool) -> None:
 )
 @store_or_url_argument
 @click.argument("names", nargs=-1, metavar="[TOPIC]...", shell_complete=complete_topic)
+@click.option("-a", "--all", "shows_all", is_flag=True, help="Also show the settings that have their default value.")
 @json_option
-def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
-    """Show the settings and partition offsets of the specified topics, or of all topics."""
+def describe(store: str, names: Sequence[str], *, shows_all: bool, as_json: bool) -> None:
+    """Show the offsets of the specified topics, or of all topics, and the settings that differ from the defaults.
+
+    --json always has all settings.
+    """
     failed = 0
     with open_store(store) as opened:
         for name in dict.fromkeys(names or opened.topics()):
@@ -128,7 +132,7 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
             if as_json:
                 output.print_json(_described(found, partitions))
             else:
-                _print_topic(found, partitions)
+                _print_topic(found, partitions, shows_all=shows_all)
     if failed:
         fail()
 
@@ -145,12 +149,15 @@ def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionS
     }
 
 
-def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> None:
+def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats], *, shows_all: bool) -> None:
     total = counts.total(partitions)
     unit = "offsets" if total.records is None else "records"
     output.print_fields({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
     output.print_heading("settings")
-    output.print_fields({one.name: one.value for one in found.describe_settings()})
+    settings = found.describe_settings()
+    shown = {one.name: one.value for one in settings if shows_all or one.value != one.default}
+    hidden = {} if shows_all else {f"{len(settings) - len(shown)} others": "default (--all shows them)"}
+    output.print_fields(shown | hidden)
     output.print_heading("partitions")
     columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
     rows = [

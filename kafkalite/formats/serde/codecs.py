@@ -33,6 +33,7 @@ from kafkalite.formats.serde.hints import (
     unwrap,
     walk,
 )
+from kafkalite.scalars import plain
 
 TYPE_FIELD: Final = "type"
 MIN_PYDANTIC: Final = (2, 11)
@@ -65,7 +66,7 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     order: Literal["deterministic"] | None = "deterministic" if is_sorted else None
     if tp is Any or tp is object:
         module = msgspec.json if is_json else msgspec.msgpack
-        return Codec(module.Encoder(order=order).encode, module.Decoder().decode)
+        return Codec(module.Encoder(order=order, enc_hook=_encode_numpy).encode, module.Decoder().decode)
     decoder = msgspec.json.Decoder(tp, dec_hook=_decode_field)
     if isinstance(inspect.type_info(tp), inspect.CustomType):
         raise TypeError(f"msgspec does not support {type_name(tp)}")
@@ -79,10 +80,10 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
         try:
             return encode(value)
         except TypeError:  # msgspec sorts only dicts whose keys are strings
-            plain = msgspec.to_builtins(
+            builtins = msgspec.to_builtins(
                 value, str_keys=True, order=order, enc_hook=lambda part: msgspec.json.decode(encode(part))
             )
-            return encode(plain)
+            return encode(builtins)
 
     return Codec(encode_sorted if is_sorted else encode, decoder.decode)
 
@@ -141,8 +142,14 @@ def _uses_aliases(adapter: Any) -> bool:
     return True
 
 
+def _encode_numpy(value: Any) -> Any:
+    if (converted := plain(value)) is value:
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    return converted
+
+
 def _encode_field(is_sorted: bool, value: Any) -> Any:
-    """Convert what msgspec does not know: models, and subclasses of scalars, such as NumPy's `float64`."""
+    """Convert what msgspec does not know: models, subclasses of scalars, and NumPy's scalars."""
     if isinstance(value, str):
         return str.__str__(value)  # the subclass may have its own
     if isinstance(value, int | float):
@@ -150,7 +157,7 @@ def _encode_field(is_sorted: bool, value: Any) -> Any:
     if isinstance(value, datetime):
         return datetime.combine(value.date(), value.timetz())
     if not is_model(type(value)):
-        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+        return _encode_numpy(value)
     return msgspec.Raw(make_codec(type(value), True, is_sorted).encode(value))
 
 

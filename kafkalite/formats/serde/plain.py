@@ -19,6 +19,7 @@ from types import NoneType
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kafkalite.formats.serde.base import Immutable, failed_read, failed_write, wrong_type
+from kafkalite.scalars import plain
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -131,7 +132,7 @@ class IntSerde(Immutable):
 
     def serialize(self, value: int, /) -> bytes:
         """Pack; raises `SerializationError` for other types, bool included, and for more than 64 bits."""
-        if not isinstance(value, int) or isinstance(value, bool):
+        if not isinstance(value := plain(value), int) or isinstance(value, bool):
             raise wrong_type(value, "int")
         try:
             return _LONG.pack(value)

@@ -34,6 +34,7 @@ from kafkalite.formats.serde.hints import (
     members,
     needs_pydantic,
 )
+from kafkalite.scalars import plain
 
 if TYPE_CHECKING:  # type checkers bundle typing_extensions
     from typing_extensions import TypeForm
@@ -107,6 +108,8 @@ class TypedSerde(Immutable, Generic[T]):
     def serialize(self, value: T, /) -> bytes:
         """Encode; raises `SerializationError` for another type, None, a NaN in JSON, or a failed validation."""
         codec = self.codec()
+        if type(value) not in (codec.classes or (dict,)):
+            value = plain(value)
         is_exact = self._check_class(codec, value)
         try:
             data = codec.encode(value)
@@ -304,7 +307,7 @@ def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes
 
 
 def _float_or_text(value: Any) -> float | str:
-    return float(value) if isinstance(value, float) else str(value)
+    return float(value) if isinstance(plain(value), float) else str(value)
 
 
 def _may_hold_not_finite(values: Sequence[Any]) -> bool:

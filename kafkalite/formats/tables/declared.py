@@ -30,7 +30,7 @@ IDENTIFIER: Final = re.compile(r"[^\W\d]\w*")
 
 _TOKEN: Final = re.compile(r'--.*|/\*(?s:.*?)\*/|("(?:[^"]|"")+"|`[^`]+`|\w+|\S)')
 _INTEGER_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64}
-_SCALARS: Final[Mapping[str, Kind]] = {
+SCALARS: Final[Mapping[str, Kind]] = {
     kind.name: kind
     for kind in (
         *(
@@ -194,8 +194,8 @@ class _Parser:
 
     def _scalar(self) -> Kind:
         name = _SPELLINGS.get(self._tokens[-1].upper(), self._tokens[-1].upper())
-        if name not in _SCALARS and name != "DECIMAL":
-            raise self._expected(f"a type ({', '.join(_SCALARS)}, DECIMAL(p,s), ARRAY, MAP or STRUCT)")
+        if name not in SCALARS and name != "DECIMAL":
+            raise self._expected(f"a type ({', '.join(SCALARS)}, DECIMAL(p,s), ARRAY, MAP or STRUCT)")
         self._tokens.pop()
         if name == "DECIMAL":
             return self._decimal()
@@ -205,7 +205,7 @@ class _Parser:
             self._number()
             self.expect(")")
         _ = self._accept("WITHOUT", "TIME", "ZONE") or self._accept("PRECISION")
-        return _SCALARS[name]
+        return SCALARS[name]
 
     def _decimal(self) -> Kind:
         if not self._accept("("):

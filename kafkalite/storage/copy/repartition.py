@@ -63,6 +63,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import sealed_like
 from kafkalite.log import log
 from kafkalite.model import Progress
+from kafkalite.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published, segment_space
@@ -97,6 +98,7 @@ _Record = tuple[int, int, bytes | None, bytes | None, HeaderTuple]
 """A row of `Columns`: offset, timestamp, key, value and headers."""
 
 
+@accepts_numpy
 def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, progress: Progress | None = None) -> None:
     """Change a topic's number of partitions, and move each record to its key's partition. The store must be closed.
 

@@ -1,11 +1,14 @@
 """`kafkalite produce`."""
 
+import gzip
 import io
 import json
 import os
 from pathlib import Path
 
+import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
 import kafkalite
 from kafkalite.cli.commands.produce import pieces
@@ -139,3 +142,47 @@ def test_input_is_split_across_chunk_boundaries(end: bytes, monkeypatch: pytest.
     assert list(pieces(io.BytesIO(end.join([b"one", b"", b"three", b""])), end)) == [b"one", b"", b"three"]
     assert list(pieces(io.BytesIO(b"x" + end + b"rest"), end)) == [b"x", b"rest"]
     assert list(pieces(io.BytesIO(b""), end)) == []
+
+
+CSV = b'zip,country,n,at\n01234,NA,NA,2013-01-01T10:00:00Z\n99999,"",2,2013-01-01T11:00:00Z\n,,,2013-01-01T12:00:00Z\n'
+ROWS = [
+    {"zip": "01234", "country": "NA", "n": None, "at": "2013-01-01T10:00:00Z"},
+    {"zip": "99999", "country": "", "n": 2, "at": "2013-01-01T11:00:00Z"},
+    {"zip": None, "country": None, "n": None, "at": "2013-01-01T12:00:00Z"},
+]
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.CSV", "a.csv.gz", "a.tsv", "a.parquet", "-"])
+def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, name: str) -> None:
+    file = tmp_path / name
+    file.write_bytes(
+        {"gz": gzip.compress(CSV), "sv": CSV.replace(b",", b"\t") if "t" in name else CSV}.get(name[-2:], CSV)
+    )
+    if name.endswith("parquet"):
+        parquet.write_table(pa.Table.from_pylist(ROWS), file)
+    source = ["--table", "csv"] if name == "-" else [file]
+    result = run("produce", orders, "t", "--create", *source, "--key-column=zip", "--timestamp-column=at", input=CSV)
+    assert (result.exit_code, result.stderr[:10]) == (0, "3 rows of ")
+    with kafkalite.connect(orders) as store:
+        records = list(store.topic("t", value=kafkalite.JSON).read())
+    assert [one.value for one in records] == ROWS
+    assert [(one.key, one.timestamp.hour) for one in records] == [(b"01234", 10), (b"99999", 11), (None, 12)]
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "status", "text"),
+    [
+        (b"a,b\n1\n", (), 1, "Expected 2 columns"),
+        (b"a\n\xff\n", (), 1, "UTF8"),
+        (b"a\n1\n", ("--key-column", "b"), 1, "not a column: pass one of a. None of its rows were sent"),
+        (b"a\n1\n", ("--delay", "1h"), 2, "a table takes only"),
+        (b"a\n1\n", ("-K", ",", "--key-column", "a"), 2, "not every input is a table"),
+    ],
+)
+def test_an_invalid_table_sends_nothing(
+    run: Run, orders: Path, tmp_path: Path, content: bytes, options: tuple[str, ...], status: int, text: str
+) -> None:
+    (tmp_path / "a.csv").write_bytes(content)
+    result = run("produce", orders, "orders", tmp_path / "a.csv", *options)
+    assert (result.exit_code, len(sent(orders))) == (status, 5)
+    assert text in result.stderr

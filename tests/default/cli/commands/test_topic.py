@@ -59,7 +59,7 @@ def test_describe_shows_settings_and_offsets(run: Run, orders: Path) -> None:
         {"partition": 0, "beginning_offset": 0, "end_offset": 3, "records": 3},
         {"partition": 1, "beginning_offset": 0, "end_offset": 2, "records": 2},
     ]
-    lines = [line.split() for line in run("topic", "describe", "-s", orders, "orders").stdout.splitlines()]
+    lines = [line.split() for line in run("topic", "describe", "-s", orders, "orders", "--all").stdout.splitlines()]
     for expected in (
         ["records", "5"],
         ["retention.ms", "-1"],
@@ -68,6 +68,12 @@ def test_describe_shows_settings_and_offsets(run: Run, orders: Path) -> None:
         ["1", "0", "2", "2"],
     ):
         assert expected in lines
+
+
+def test_describe_hides_default_settings(run: Run, orders: Path) -> None:
+    run("topic", "alter", orders, "orders", "-c", "retention.ms=5", "-c", "cleanup.policy=delete")
+    lines = run("topic", "describe", orders, "orders").stdout.splitlines()
+    assert [line.split() for line in lines if "." in line] == [["retention.ms", "5"]]
 
 
 def test_describe_shows_all_topics_if_none_is_named(run: Run, orders: Path) -> None:

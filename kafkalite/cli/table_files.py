@@ -1,0 +1,66 @@
+"""Reads CSV and Parquet files for `kafkalite produce`. Needs pyarrow (extra `sql`)."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import rich_click as click
+from pyarrow import compute, csv, parquet
+
+import kafkalite
+from kafkalite.cli import output
+from kafkalite.cli.app import CommandFailedError
+
+BATCH_ROWS: Final = 10_000
+NOT_A_NUMBER: Final = r"^\s*(\+|-?0[0-9xX]|-?[0-9]{19,}\s*$)"
+"""Matches what would lose characters as a number: a phone number, a postal code, a long id."""
+
+
+def append(topic: kafkalite.Topic[Any, Any], name: str, form: str, key: str | None, timestamp: str | None) -> int:
+    """Append the rows of a file, or of standard input for "-", and return their number."""
+    try:
+        source = name if Path(name).is_file() else pa.py_buffer(_read_pipe(name))
+        if form == "parquet":
+            file = parquet.ParquetFile(source)
+            schema, total, batches = file.schema_arrow, file.metadata.num_rows, file.iter_batches(BATCH_ROWS)
+        else:
+            table = _read_csv(source, "\t" if form == "tsv" else ",")
+            schema, total, batches = table.schema, len(table), table.to_batches(BATCH_ROWS)
+        with output.progress(name, total) as advance:
+
+            def counted() -> Iterator[pa.RecordBatch]:
+                for batch in batches:
+                    yield batch
+                    advance(len(batch))
+
+            rows = pa.RecordBatchReader.from_batches(schema, counted())
+            return topic.append_table(rows, key=key, timestamp=timestamp)
+    except (pa.ArrowException, OSError, UnicodeError, kafkalite.KafkaliteError) as error:
+        stored = " ".join(getattr(error, "__notes__", ["None of its rows were sent."]))
+        raise CommandFailedError(f"{name}, read as {form}: {str(error).rstrip('.')}. {stored}") from error
+
+
+def _read_pipe(name: str) -> bytes:
+    with click.open_file(name, "rb") as stream:
+        return bytes(stream.read())
+
+
+def _read_csv(source: Any, delimiter: str) -> pa.Table:
+    """Read a whole file, because its last line can change a column's type. In text, only an empty field is null."""
+    syntax = csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
+    typed = csv.read_csv(pa.input_stream(source), parse_options=syntax)
+    as_text = csv.ConvertOptions(
+        column_types=dict.fromkeys(typed.column_names, pa.string()),
+        null_values=[""],
+        strings_can_be_null=True,
+        quoted_strings_can_be_null=False,
+    )
+    texts = csv.read_csv(pa.input_stream(source), parse_options=syntax, convert_options=as_text)
+
+    def chosen(values: pa.ChunkedArray, text: pa.ChunkedArray) -> pa.ChunkedArray:
+        if values.type in (pa.int64(), pa.float64()):
+            return text if compute.any(compute.match_substring_regex(text, NOT_A_NUMBER)).as_py() else values
+        return text if values.type in (pa.string(), pa.null()) else values
+
+    return pa.table(list(map(chosen, typed.columns, texts.columns)), names=typed.column_names)

@@ -1,0 +1,178 @@
+"""`Topic.append_table`. Expected values are the tables themselves."""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+import kafkalite
+from kafkalite.api.writing import tables
+from kafkalite.errors import ConfigError, SerializationError
+
+NOON = datetime(2013, 1, 1, 12, tzinfo=UTC)
+
+
+@pytest.fixture
+def store() -> Iterator[kafkalite.Store]:
+    with kafkalite.connect(":memory:") as opened:
+        yield opened
+
+
+def values(store: kafkalite.Store) -> list[Any]:
+    return [record.value for record in store.topic("t", value=kafkalite.JSON).read()]
+
+
+def test_values_and_types_come_back(store: kafkalite.Store) -> None:
+    columns = {
+        "small": pa.array([-3, None], pa.int8()),
+        "large": pa.array([2**63 - 1, None]),
+        "unsigned": pa.array([2**64 - 1, None], pa.uint64()),
+        "whole": [1.0, None],
+        "Two Words": ["2013-01-01", None],
+        "flag": [True, None],
+        "zoned": [NOON, None],
+        "naive": [NOON.replace(tzinfo=None, microsecond=1), None],
+        "day": [date(1900, 1, 1), None],
+        "clock": [time(1, 2, 3), None],
+        "price": pa.array([Decimal("0.10"), None], pa.decimal128(20, 2)),
+        "blob": [b"\xff\0", None],
+        "times": [[NOON, None], None],
+        "missing": pa.array([None, None], pa.float64()),
+    }
+    topic, table = store.topic("t"), pa.table(columns)
+    topic.append_table(table)
+    assert topic.to_arrow().read_all().select(list(columns)) == table
+    assert store.sql("SELECT * FROM t").arrow().select(list(columns)).to_pylist() == table.to_pylist()
+
+
+def test_other_types_keep_their_values(store: kafkalite.Store) -> None:
+    eastern = pa.array([NOON.astimezone(timezone(timedelta(hours=-5)))], pa.timestamp("ns", "-05:00"))
+    table = {
+        "category": pa.array(["a"]).dictionary_encode(),
+        "zoned": eastern,
+        "nested": [{"x": [math.nan, 1.5]}],
+        "pairs": pa.array([[("k", 1)]], pa.map_(pa.string(), pa.int8())),
+        "json": pa.array(['{"a": 1}'], pa.json_()),
+        "nan": [math.nan],
+    }
+    store.topic("t").append_table(pa.table(table))
+    assert values(store) == [
+        {"category": "a", "zoned": "2013-01-01T12:00:00Z", "nested": {"x": [None, 1.5]}}
+        | {"pairs": {"k": 1}, "json": {"a": 1}, "nan": None}
+    ]
+
+
+def test_stored_types_never_hide_later_values(store: kafkalite.Store) -> None:
+    topic = store.topic("t", value=kafkalite.JSON)
+    topic.append_table(pa.table({"n": pa.array([1], pa.int8()), "x": pa.array([0.5], pa.float32()), "d": [None]}))
+    topic.append_table(pa.table({"n": [2**40], "x": [0.1], "d": [NOON]}))
+    assert list(store.sql("SELECT n, x, d FROM t")) == [(1, 0.5, None), (2**40, 0.1, NOON)]
+
+
+def test_a_declaration_is_kept(store: kafkalite.Store) -> None:
+    store.sql("CREATE STREAM t (n VARCHAR)")
+    store.topic("t").append_table(pa.table({"n": [1], "other": [2]}))
+    assert [(row["n"], "other" in row.columns) for row in store.sql("SELECT * FROM t")] == [("1", False)]
+
+
+@dataclass
+class Flight:
+    number: int
+    at: datetime
+
+
+def test_rows_go_through_the_serdes_of_the_handle(store: kafkalite.Store) -> None:
+    table = pa.table({"number": [7], "at": [NOON]})
+    typed = store.topic("typed", key=int, value=Flight)
+    typed.append_table(table, key="number")
+    assert [(one.key, one.value) for one in typed.read()] == [(7, Flight(7, NOON))]
+    with pytest.raises(SerializationError, match="`at`"):
+        typed.append_table(table.drop_columns("at"))
+    store.topic("t", value=dict).append_table(table, key="number")
+    assert [one.key for one in store.topic("t").read()] == [b"7"]
+    packed = store.topic("packed", value=kafkalite.MSGPACK)
+    packed.append_table(pa.table({"x": [math.inf], "y": [math.nan]}))
+    assert str(next(packed.read()).value) == "{'x': inf, 'y': nan}"
+
+
+@pytest.mark.parametrize(
+    "column",
+    [[NOON], [NOON.replace(tzinfo=None)], [1357041600000], ["2013-01-01T07:00:00-05:00"], ["2013-01-01 12:00"]],
+)
+def test_a_timestamp_column_has_times_numbers_or_text(store: kafkalite.Store, column: list[Any]) -> None:
+    store.topic("t").append_table(pa.table({"at": column}), timestamp="at")
+    assert next(store.topic("t").read()).timestamp == NOON
+
+
+@pytest.mark.parametrize(
+    ("table", "arguments", "error", "text"),
+    [
+        ([{"a": 1}], {}, SerializationError, "cannot read the list as a table"),
+        (pa.table({"a": [1]}), {"key": "b"}, ConfigError, "key='b' is not a column: pass one of a"),
+        (pa.table([[1], [2]], names=["a", "a"]), {}, ConfigError, "2 columns named 'a'"),
+        (pa.table({"a": [1.0, 2.0, math.inf]}), {}, SerializationError, "infinity"),
+        (pa.table({"a": pa.array([0, 0, 1], pa.timestamp("ns"))}), {}, SerializationError, "'a'.*microseconds"),
+        (pa.table({"a": [1, 2, None]}), {"timestamp": "a"}, ConfigError, "has nulls"),
+        (pa.table({"a": [1, 2, -1]}), {"timestamp": "a"}, ConfigError, "since 1970"),
+        (pa.table({"a": [1.5]}), {"timestamp": "a"}, ConfigError, "such as 1.5"),
+        (pa.table({"a": ["noon"]}), {"timestamp": "a"}, ConfigError, "such as 'noon'"),
+    ],
+)
+def test_an_invalid_table_stores_nothing(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, table: Any, arguments: Any, error: Any, text: str
+) -> None:
+    monkeypatch.setattr(tables, "COMMIT_ROWS", 2)
+    with pytest.raises(error, match=text):
+        store.topic("t").append_table(table, **arguments)
+    assert (values(store), store.topics()) == ([], ["t"])
+
+
+def test_an_error_in_a_stream_says_what_was_stored(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "COMMIT_ROWS", 2)
+    with pytest.raises(SerializationError, match="The first 4 rows of the table are in 't'"):
+        store.topic("t").append_table(pa.table({"a": [1, 2, 3, 4, math.inf]}).to_reader())
+    assert values(store) == [{"a": 1}, {"a": 2}, {"a": 3}, {"a": 4}]
+
+
+def test_a_result_is_a_table(store: kafkalite.Store) -> None:
+    store.topic("t").append_table(store.sql("SELECT sum(range) AS n FROM range(4)"))
+    assert list(store.sql("SELECT n FROM t")) == [(6,)]
+
+
+@pytest.mark.parametrize("given", [pa.table({"a": [1]}), pa.table({"a": [1]}).to_reader(), {"a": [1]}, "a"], ids=type)
+def test_what_is_not_a_list_of_records_is_refused(store: kafkalite.Store, given: Any) -> None:
+    topic = store.topic("t", key=str, value=kafkalite.JSON)
+    advice = "one item for each record" if isinstance(given, dict | str) else "append_table"
+    with store.producer() as producer, store.transaction() as transaction:
+        for send in (topic.append_many, partial(producer.send_many, topic), partial(transaction.send_many, topic)):
+            with pytest.raises(ConfigError, match=advice):
+                send(given)
+            with pytest.raises(ConfigError, match=advice):
+                send([1], keys=given)
+    assert values(store) == []
+
+
+@pytest.mark.parametrize("library", ["pandas", "polars"])
+def test_data_frames(store: kafkalite.Store, library: str) -> None:
+    module = pytest.importorskip(library)
+    frame = module.DataFrame({"name": ["a", None], "x": [1.5, math.nan], "at": [NOON, None]})
+    with pytest.raises(ConfigError, match="append_table"):
+        store.topic("t", value=kafkalite.JSON).append_many(frame)
+    store.topic("t").append_table(frame, key="name")
+    result = store.sql('SELECT name, x, "at" FROM t')
+    assert result.arrow().to_pylist() == [{"name": "a", "x": 1.5, "at": NOON}, dict.fromkeys(["name", "x", "at"])]
+    assert list(module.DataFrame(result).columns) == ["name", "x", "at"]
+    store.topic("series", value=kafkalite.JSON).append_many(frame["x"][:1])
+
+
+def test_a_pandas_index_is_stored_unless_it_numbers_the_rows(store: kafkalite.Store) -> None:
+    frame = pytest.importorskip("pandas").DataFrame({"a": [1, 2, 3], "at": [NOON] * 3}).iloc[[2, 0, 1]][:1]
+    for one in frame, frame.set_index("a"), frame.set_index("a", drop=False), frame.set_index("at").rename_axis(None):
+        store.topic("t").append_table(one)
+    assert list(map(list, values(store))) == [["a", "at"]] * 3 + [["index", "a"]]

@@ -1,0 +1,16 @@
+"""`append_table`, and what a notebook shows, on every backend and with both APIs."""
+
+from datetime import UTC, datetime
+
+import pyarrow as pa
+
+import kafkalite
+
+
+def test_a_table_comes_back_equal(store: kafkalite.Store) -> None:
+    times = [datetime(2013, 1, day, tzinfo=UTC) for day in (2, 1)]
+    table = pa.table({"carrier": ["UA", None], "delay": [None, 2.0], "at": times})
+    topic = store.topic("flights")
+    assert topic.append_table(table, key="carrier", timestamp="at") == 2
+    assert [(one.key, one.timestamp) for one in topic.read()] == [(b"UA", times[0]), (None, times[1])]
+    assert store.sql('SELECT carrier, delay, "at" FROM flights ORDER BY _offset').arrow() == table
