@@ -42,6 +42,13 @@ function thinned(plot, ticks, labels) {
   return labels.map((label, index) => (index % every || !fits(ticks[index], label) ? null : label));
 }
 
+// The indexes of the values that no line reaches, because they are between gaps.
+function isolated(values) {
+  const own = [...values.keys()].filter((index) => values[index] !== undefined);
+  const has = (at) => (values[own[at]] ?? null) !== null;
+  return own.filter((_, at) => has(at) && !has(at - 1) && !has(at + 1));
+}
+
 function shortened(text, width) {
   let end = Math.min(text.length, 200);
   while (end > 1 && widthOf([`${text.slice(0, end)}…`]) > width) end -= 1;
@@ -90,7 +97,7 @@ export class Chart {
       const stroke = cssValue(colorName(index));
       const line = { width: 2, dash: DASHES[Math.floor(index / COLORS)], fill: names.length === 1 ? `${stroke}22` : undefined };
       const isSparse = (plot, number) => isScatter || plot.data[number].filter((value) => value !== null && value !== undefined).length < 3;
-      return { label, stroke, value: shown(isBytes ? size : valueLabel), points: { show: isSparse, fill: stroke, size: 5 }, ...(isScatter ? { paths: () => null } : line) };
+      return { label, stroke, value: shown(isBytes ? size : valueLabel), points: { show: isSparse, filter: (plot, number, isShown) => (isShown ? null : isolated(plot.data[number])), fill: stroke, size: 5 }, ...(isScatter ? { paths: () => null } : line) };
     });
     const xLabels = (plot, ticks, _, __, step) => thinned(plot, ticks, ticks.map((tick) => (isTime ? timeLabel(tick, step, plot.scales.x.max - plot.scales.x.min) : tickLabel(tick))));
     const margin = isTime ? MINUTE : 1;

@@ -22,6 +22,12 @@ function* tokens(text) {
   yield [end, text.length, ""];
 }
 
+// Lets a line wrap after a comma. Without spaces, it would otherwise wrap anywhere, even inside a number.
+function breakable(text) {
+  const pieces = text.split(/(?<=,)(?! )/);
+  return pieces.length > MAX_TOKENS ? text : pieces.map((piece) => (piece.endsWith(",") ? [piece, h("wbr")] : piece));
+}
+
 // Returns the nodes of a text. A hit that spans several tokens becomes adjacent marks.
 export function highlight(text, isJson, pattern = null) {
   const hits = [];
@@ -34,7 +40,7 @@ export function highlight(text, isJson, pattern = null) {
       while (hits.length && hits[0][1] <= start) hits.shift();
       const [from, to] = hits[0] ?? [end, end];
       const stop = Math.min(end, from <= start ? to : from);
-      const part = text.slice(start, stop);
+      const part = breakable(text.slice(start, stop));
       nodes.push(from <= start ? h("mark", {}, part) : className ? h("span", { className }, part) : part);
       start = stop;
     }

@@ -70,7 +70,7 @@ function describeDisk(stats, largest) {
   const used = total ? 1 - free / total : null;
   return [
     tiles({ Journal: size(stats.journal_bytes), Segments: count(stats.segments), Index: size(stats.index_bytes), Cleaner: stats.is_cleaning ? "running" : "idle" }, "facts"),
-    used !== null && [bar(0, used, used > FULL_DISK ? "var(--bad)" : undefined), note(`The file system has ${size(free)} of ${size(total)} free.`)],
+    used !== null && note(used > FULL_DISK && [badge("almost full", "bad"), " "], `The file system has ${size(free)} of ${size(total)} free.`),
     largest.length > 0 && table([
       ["Largest topics", (one) => link("topics", one.topic), "name"],
       ["", (one) => bar(0, one.bytes / largest[0].bytes), "bar"],

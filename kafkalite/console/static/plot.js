@@ -7,6 +7,8 @@ const MAX_BARS = 60;
 const MAX_MAGNITUDE = 1e305; // an axis needs some room beyond its values
 const MAX_KEY_CANDIDATES = 12;
 const MAX_GUESSED_SERIES = 200;
+const GAP_STEPS = 2.5; // a gap is this many times a series' usual step,
+const GAP_SHARE = 0.02; // and this share of its range
 const NONE = -1;
 
 // Decimals and large integers arrive as text.
@@ -98,7 +100,7 @@ export class Plot {
       patch(this.#bars, barChart(bars.slice(0, MAX_BARS), names, { ...axes, series: columns[series] }));
     } else {
       const points = names.flatMap((name, index) => groups.get(name).map((row) => [position(row[x]), index, number(row[y])])).filter(([at]) => at !== null);
-      const { xs, values, isScatter } = aligned(points, names.length);
+      const { xs, values, isScatter } = aligned([...points, ...gaps(points)], names.length);
       this.chart.draw(xs, names.map((name, index) => [name, values[index]]), { ...axes, isTime: kinds[x] === "time", isScatter });
     }
     patch(this.#note, notes.join(" "));
@@ -118,6 +120,17 @@ const textOf = (value) => String(value ?? "(null)");
 
 const compare = new Intl.Collator("en", { numeric: true }).compare;
 
+// Returns a point without a value for each stretch in which a series has no data, so that its line stops there.
+function gaps(points) {
+  return [...Map.groupBy(points, ([, series]) => series)].flatMap(([series, own]) => {
+    const xs = own.map(([x]) => x).sort((a, b) => a - b);
+    const steps = xs.slice(1).map((x, index) => x - xs[index]);
+    const usual = steps.toSorted((a, b) => a - b)[(steps.length - 1) >> 1];
+    const limit = Math.max(GAP_STEPS * usual, GAP_SHARE * (xs.at(-1) - xs[0]));
+    return steps.flatMap((step, index) => (step > limit ? [[xs[index] + step / 2, series, null]] : []));
+  });
+}
+
 // Converts points [x, series, y] to uPlot's columns, in which `undefined` does not interrupt a line. A series that has
 // several values for one x is no line, so such points are scattered.
 function aligned(points, seriesCount) {
@@ -131,6 +144,10 @@ function aligned(points, seriesCount) {
       for (const each of values) each.push(undefined);
     }
     values[series][xs.length - 1] = y;
+  }
+  for (const each of values) { // a gap extends to the series' own neighbors
+    for (let at = 1; at < each.length; at++) if (each[at] === undefined && each[at - 1] === null) each[at] = null;
+    for (let at = each.length - 2; at >= 0; at--) if (each[at] === undefined && each[at + 1] === null) each[at] = null;
   }
   return { xs, values, isScatter };
 }

@@ -538,3 +538,53 @@ def test_a_statement_that_writes_asks_first(site: Site) -> None:
             expect(page.locator("dialog")).to_have_count(0)
         page.get_by_text("Deleted the topic drafts.").wait_for()
     assert "drafts" not in site.store.topics()
+
+
+INKED_COLUMNS = """(canvas) => {
+  const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+  const inked = new Set();
+  for (let at = 0; at < data.length; at += 4) {
+    const color = [...data.subarray(at, at + 3)];
+    if (data[at + 3] > 200 && Math.max(...color) - Math.min(...color) > 60) inked.add((at / 4) % canvas.width);
+  }
+  return [...inked].sort((a, b) => a - b);
+}"""
+SPLIT_NUMBERS = """(cells) => cells.flatMap((cell) => {
+  const [walker, split] = [document.createTreeWalker(cell, NodeFilter.SHOW_TEXT), []];
+  while (walker.nextNode()) {
+    for (const found of walker.currentNode.data.matchAll(/[\\d.]+/g)) {
+      const range = new Range();
+      range.setStart(walker.currentNode, found.index);
+      range.setEnd(walker.currentNode, found.index + found[0].length);
+      const lines = new Set([...range.getClientRects()].filter((one) => one.width).map((one) => one.top));
+      if (lines.size > 1) split.push(found[0]);
+    }
+  }
+  return split;
+})"""
+
+
+def test_nothing_misleads(browser: Browser, tmp_path: Path) -> None:
+    """A line stops where there is no data, numbers are not split, and no bar shows the file system."""
+    numbers = [123456.789 + n for n in range(60)]
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        store.topic("t").append_many([json.dumps(numbers, separators=(",", ":")).encode(), str(numbers).encode()])
+        store.topic("t").append(",".join(map(str, numbers)).encode())
+    with console(str(tmp_path / "s.klite")) as url, page_of(browser, url + "#topics/t") as page:
+        expect(page.locator("td.value")).to_have_count(3)
+        for width in 390, 801, 1103:
+            page.set_viewport_size({"width": width, "height": 800})
+            assert page.locator("td.value").evaluate_all(SPLIT_NUMBERS) == []
+        follow(page, "Overview", "nav")
+        page.get_by_text("The file system has").wait_for()
+        assert page.locator(".track").count() == page.locator("td.bar .track").count()
+        follow(page, "SQL", "nav")
+        days = "SELECT DATE '2013-01-01' + range::INT AS day, 5 AS n FROM range(300)"
+        for condition, pieces in ("true", 1), ("range NOT BETWEEN 60 AND 240 OR range = 150", 3):
+            run_query(page, f"{days} WHERE {condition}")
+
+            def count_pieces() -> int:
+                inked = page.locator(".chart:visible canvas").evaluate(INKED_COLUMNS)
+                return sum(column - 1 not in inked for column in inked)
+
+            until(lambda: count_pieces() == pieces)  # noqa: B023
