@@ -14,7 +14,7 @@ from kafkalite.protocol.apis import APIS
 from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.server.apis import ENDPOINTS
 from tests.conftest import OpenStore
-from tests.default.server.security.test_permissions import LAST_FOR_CLIENTS, request_of
+from tests.default.server.security.test_permissions import request_of
 from tests.kit import crowded
 from tests.kit.cost import Cost, Measure, assert_flat, metered
 from tests.kit.crowded import FILLERS, OPERATIONS, Operation
@@ -79,7 +79,7 @@ def test_kafka_apis(open_store: OpenStore) -> None:
         api = APIS[key]
         if api is METADATA:  # by default it lists all topics
             return partial(client.call, api, MetadataRequest(topics=[MetadataRequestTopic(name="t")]))
-        version = LAST_FOR_CLIENTS.get(key, api.last)
+        version = api.last
         return partial(
             client.call, api, request_of(api.request, version, engine_of(store).topic("t").topic_id), version
         )

@@ -126,7 +126,7 @@ class Cleaner:
 
     # Scheduling
 
-    def start(self, then: Callable[[], object], *, is_regular: bool) -> None:
+    def start(self, then: Callable[[], object], *, is_regular: bool = True) -> None:
         """Clean in the cleaner's own thread, or only compact early, then call `then` there."""
         for task in (self._run_once, self._start_merging, then) if is_regular else (self._compact_early, then):
             self._thread.after(0, task)

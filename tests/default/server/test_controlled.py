@@ -18,7 +18,7 @@ from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.controlled import API_KEYS, ERROR_APIS, TOPIC_APIS
 from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, fetch, produce, produce_request, sent
-from tests.default.server.security.test_permissions import LAST_FOR_CLIENTS, codes, request_of
+from tests.default.server.security.test_permissions import codes, request_of
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
@@ -41,7 +41,7 @@ def client(server: ControlledServer) -> Iterator[WireClient]:
 def call(client: WireClient, store: kafkalite.Store, api_name: str) -> set[int]:
     """Send a request about the topic `t`, and return the error codes of its response."""
     endpoint = ENDPOINTS[API_KEYS[api_name]]
-    version = LAST_FOR_CLIENTS.get(endpoint.api.key, endpoint.versions[1])
+    version = endpoint.versions[1]
     topic_id = store.topic("t")._state.topic_id
     request: Any = request_of(endpoint.api.request, version, topic_id)
     if api_name == "CreateTopics":

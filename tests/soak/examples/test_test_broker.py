@@ -14,14 +14,14 @@ import kafkalite
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples" / "test_broker"
 SERVED = re.compile(r"(/\S+) is served at")
-PRODUCE = f'echo tea | {sys.executable} -m kafkalite produce "kafka://$KAFKA_BROKERS" orders && exit 7'
+PRODUCE = 'echo tea | kafkalite produce "kafka://$KAFKA_BROKERS" orders --create && exit 7'
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("folder", "command", "status", "printed"),
     [
-        pytest.param("java", ["mvn", "-B", "test"], 0, "Tests run: 1, Failures: 0", marks=pytest.mark.needs("javac", "mvn")),
+        pytest.param("java", ["mvn", "-B", "test"], 0, "Tests run: 1,", marks=pytest.mark.needs("javac", "mvn")),
         pytest.param("go", ["go", "test", "-v", "-count=1"], 0, "PASS: TestAnOrder", marks=pytest.mark.needs("go")),
         (".", ["bash", "with-broker.sh", "sh", "-c", PRODUCE], 7, "stopping"),
     ],

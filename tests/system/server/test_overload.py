@@ -29,7 +29,7 @@ from kafkalite.server.apis import ENDPOINTS
 from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST
 from tests.default.server.kit import fetch, produce, sent
 from tests.default.server.security.test_authentication import log_in
-from tests.default.server.security.test_permissions import LAST_FOR_CLIENTS, request_of
+from tests.default.server.security.test_permissions import request_of
 from tests.default.server.test_connection import is_closed
 from tests.default.server.test_limits import compressed, with_headers
 from tests.kit import procs
@@ -262,7 +262,7 @@ def test_every_api_has_its_most_expensive_request() -> None:
 @pytest.mark.parametrize("name", COSTLIEST)
 def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, name: str) -> None:
     api = BY_NAME[name]
-    version = LAST_FOR_CLIENTS.get(api.key, api.last)
+    version = api.last
     request = most_expensive(api, version, COSTLIEST[name], wide_store.topic("t")._state.topic_id)
     wide_store.backup(tmp_path / "copy.klite")
     with ThreadPoolExecutor(1) as thread, served(tmp_path / "copy.klite") as (pid, connect):
