@@ -34,8 +34,7 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
     outcomes = [_acl(wanted, call) for wanted in request.creations]
     acls = [one for one in outcomes if isinstance(one, Acl)]
     try:
-        if acls:
-            call.broker.authorizer.refuse_lock_out(call.client, acls)
+        call.broker.authorizer.refuse_lock_out(call.client, acls)
         add_acls(call.broker.engine, acls)
         call.broker.authorizer.rules()  # reads them here, and not in the event loop
     except KafkaliteError as error:

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import lru_cache
-from itertools import chain, filterfalse
+from itertools import chain
 from typing import Final, NamedTuple
 
 from kafkalite.common.acls import ANY, CLUSTER, address_of, has_name
@@ -152,13 +152,14 @@ class Authorizer:
         return self.had_users
 
     def refuse_lock_out(
-        self, client: ClientIdentity, added: Sequence[Acl] = (), is_deleted: Callable[[Acl], bool] = lambda _: False
+        self, client: ClientIdentity, added: Sequence[Acl] = (), is_deleted: Callable[[Acl], bool] | None = None
     ) -> None:
         """Raise `InvalidRequestError` if the client could not undo a change of the ACLs."""
         rules = self.rules()
-        if (rules.is_open and not added) or client.principal in self._super_users:
+        may_restrict = added if rules.is_open else is_deleted or any(acl.permission == "DENY" for acl in added)
+        if not may_restrict or client.principal in self._super_users:
             return
-        kept = filterfalse(is_deleted, self._engine.read(read_acls))
+        kept = (acl for acl in self._engine.read(read_acls) if not (is_deleted and is_deleted(acl)))
         after = Rules(-1, (acl for acl in chain(kept, added) if acl.resource_type == "CLUSTER"))
         if not after.allows(client, "ALTER", "CLUSTER", CLUSTER):
             what = "these would be the first ACLs, and " if rules.is_open else "after this change, "

@@ -234,8 +234,8 @@ def renewed_sessions(probe: Probe) -> None:
         yield "", "SyncGroup", None, groups.syncing(member)
 
     states = {
-        **{f"classic {one}": partial(groups.classic_in, one) for one in ("completing", "stable", "preparing")},
         "consumer": partial(groups.consumer_in, "stable"),
+        **{f"classic {one}": partial(groups.classic_in, one) for one in ("stable", "completing", "preparing")},
     }
     cases = []
     for (state, enter), number in product(states.items(), range(len(list(renewals(groups.Member("", "", 0)))))):
