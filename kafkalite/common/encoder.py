@@ -91,7 +91,7 @@ def checked_column(column: Iterable[V]) -> Iterable[V]:
     kind = type(column)
     if kind is not list and (hasattr(kind, "columns") or hasattr(kind, "read_next_batch")):
         raise ConfigError(f"a {kind.__name__} is a table: use topic.append_table(table), which keeps its columns")
-    if kind is not list and isinstance(column, str | bytes | Mapping):
+    if kind is not list and isinstance(column, str | bytes) and column:
         raise ConfigError(f"{brief(column)} is a single {kind.__name__}: pass a list with one item for each record")
     return column
 
