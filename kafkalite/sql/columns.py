@@ -17,6 +17,7 @@ from kafkalite.formats.tables.columns import Column, fold
 from kafkalite.formats.tables.declared import parse_columns, parse_type, unquoted
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import MAX_FIELDS, METADATA_COLUMNS, Layout
+from kafkalite.sql.ksql import BY_OFFSET
 from kafkalite.sql.syntax import Node
 
 TYPE_ERRORS: Final = ("Binder Error", "Conversion Error", "Invalid Input Error", "Out of Range Error", "Mismatch Type")
@@ -35,6 +36,7 @@ SELECTING: Final = {
     *("any_value", "arbitrary", "first", "last", "mode", "first_value", "last_value", "nth_value", "lag", "lead"),
     *("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by", "nullif", "ifnull", "list", "array_agg", "unnest"),
     *("->", "->>", "json_extract", "json_extract_string", "json_extract_path", "json_extract_path_text", "json_value"),
+    *BY_OFFSET,
 }
 """Functions that return their first argument, or a part of it."""
 NUMERIC: Final = {"+", "-", "*", "/", "//", "%", "abs", "round", "sum", "avg", "count", "count_star", "length"}

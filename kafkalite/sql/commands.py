@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kafkalite import Store
+from kafkalite import Store, config
 from kafkalite.errors import ConfigError, GroupNotFoundError, QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
@@ -17,6 +17,7 @@ from kafkalite.sql import catalog
 from kafkalite.sql.catalog import Catalog, Definition, QueryClaim
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Interruptible, connect
+from kafkalite.sql.ksql import SPELLINGS
 from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
 from kafkalite.sql.pipeline import Types
 from kafkalite.sql.plan import Plan, as_literals, current_time
@@ -24,13 +25,7 @@ from kafkalite.sql.statement import Create, Drop, Parameters, Select
 from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
 
 POLICIES: Final = ("raise", "skip", "dead_letter")
-QUERY_OPTIONS: Final = ("on_error", "dead_letter", "partitions")
-OPTION_ALTERNATIVES: Final = {
-    "timestamp": "create a stream that selects that column AS _timestamp",
-    "kafka_topic": "a stream or a table has the name of its topic",
-    "value_format": "queries write JSON, and find the format of registered schemas by themselves",
-    "key_format": "keys keep their bytes",
-}
+QUERY_OPTIONS: Final = ("on_error", "dead_letter")
 QUERY_ID: Final = re.compile(r"[A-Za-z0-9._-]+")
 DEAD_LETTER_HEADER_BYTES: Final = 8192
 """The room for the headers that a dead letter has in addition to the record."""
@@ -80,7 +75,7 @@ class Creation:
         self._store, self._statement, self._handles = store, statement, handles
         options, is_insert = statement.options, statement.kind == "INSERT"
         self._target = _topic_name(store, statement.name)
-        _check_options(options, (*QUERY_OPTIONS, *["query_id"] * is_insert), self._target)
+        self._settings = _topic_settings(store, statement, self._target, (*QUERY_OPTIONS, *["query_id"] * is_insert))
         literals, now = as_literals(parameters), current_time()
         self._plan = plan = self._plan_of(statement.body, literals, now)
         name = options.get("query_id", f"insert_{self._target}_from_{plan.source.name}") if is_insert else self._target
@@ -95,6 +90,8 @@ class Creation:
             clears_target=False,
         )  # fmt: skip
         self._check_kind()
+        is_table = plan.is_updating or (plan.is_aggregated and statement.kind != "STREAM")
+        self._policy = _policy(self._settings, is_table=is_table, is_windowed=plan.window is not None)
 
     def _plan_of(self, select: Select, literals: Mapping[str, str], now: str) -> Plan:
         with connect() as database:
@@ -111,7 +108,8 @@ class Creation:
                 "latest row of each key, create a compacted topic and INSERT INTO it"
             )
         target = _existing(self._store, self._target)
-        is_compacted = None if target is None else "compact" in target.settings["cleanup_policy"]
+        policy = (self._settings if target is None else target.settings).get("cleanup_policy")
+        is_compacted = None if policy is None else "compact" in policy
         if is_compacted is False and (plan.is_updating or kind == "TABLE"):
             raise UnsupportedError(
                 f"later rows of this query replace earlier ones, but the topic {self._target!r} is not compacted: use "
@@ -191,7 +189,7 @@ class Creation:
             kept = {"name": old.name, "id": old.id, "now": old.now, "clears_target": old.clears_target}
             new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
         types = {} if old is None or checkpoint is None else old.types | checkpoint.types
-        compiled = Compiled(store, new, types, self._handles)
+        compiled = Compiled(store, new, types, self._handles, **self._settings)
         reason = None if old is None or checkpoint is None else self._state_mismatch(old, compiled, types)
         if reason is not None and checkpoint is not None and checkpoint.counts.get("read"):
             raise QueryError(
@@ -229,14 +227,13 @@ class Creation:
     def _create_topics(self, definition: Definition) -> RawTopic:
         source = self._plan.source.raw
         size = source.settings["max_message_bytes"]
-        settings: dict[str, Any] = {"partitions": _partitions(self._statement.options, source.partition_count)}
-        if self._plan.is_updating or (self._plan.is_aggregated and definition.kind != "STREAM"):
-            settings["cleanup_policy"] = "compact"
+        settings = {"partitions": source.partition_count, "max_message_bytes": size, **self._settings}
+        settings["cleanup_policy"] = self._policy
         if definition.dead_letter is not None:
             room = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
             letters = catalog.open_or_create(self._store, definition.dead_letter, **room)
             check_target(letters.name, letters.settings, {source.name: source.settings})
-        return catalog.open_or_create(self._store, definition.target, **settings, max_message_bytes=size)
+        return catalog.open_or_create(self._store, definition.target, **settings)
 
 
 def _error_policy(options: Mapping[str, str], name: str) -> tuple[str, str | None]:
@@ -250,20 +247,42 @@ def _error_policy(options: Mapping[str, str], name: str) -> tuple[str, str | Non
     return on_error, (topic or f"{name[: catalog.MAX_NAME_CHARACTERS]}.dlq") if on_error == "dead_letter" else None
 
 
-def _check_options(options: Mapping[str, str], valid: Sequence[str], topic: str) -> None:
-    """Raise for an unknown option. One of ksqlDB's is accepted if it asks for what happens anyway."""
+def _topic_settings(store: Store, statement: Create, topic: str, others: Sequence[str]) -> dict[str, Any]:
+    """Return `partitions` and the topic settings of WITH. Raise if the topic exists with other values.
+
+    Any further option must be one of `others`, or one of ksqlDB's that asks for what happens anyway.
+    """
     implied = {"kafka_topic": topic.upper(), "value_format": "JSON", "key_format": "KAFKA"}
-    for name, value in options.items():
-        if name not in valid and implied.get(name) != value.upper():
-            alternative = OPTION_ALTERNATIVES.get(name, f"the options are {', '.join(valid)}")
-            raise UnsupportedError(f"WITH ({name} = {value!r}) is not supported: {alternative}")
+    settings: dict[str, Any] = {}
+    for name, value in statement.options.items():
+        if name in config.SETTINGS["topic"]:
+            settings |= config.given("topic", {name: value})
+        elif name == "partitions":
+            if not value.isdecimal():
+                raise ConfigError(f"partitions={value!r} is not valid: use a whole number")
+            settings[name] = int(value)
+        elif name not in others and implied.get(name) != value.upper():
+            valid = ", ".join([*others, "partitions or a topic setting such as retention_ms"])
+            raise UnsupportedError(
+                f"WITH ({name} = {value!r}) is not supported: use {SPELLINGS.get(f'{name}=', valid)}"
+            )
+    if settings and statement.if_exists != "keep":
+        with suppress(UnknownTopicError):
+            store.topic(topic, create=False, **settings)
+    return settings
 
 
-def _partitions(options: Mapping[str, str], default: int) -> int:
-    text = options.get("partitions", str(default))
-    if not text.isdecimal():
-        raise ConfigError(f"partitions={text!r} is not valid: use a whole number")
-    return int(text)
+def _policy(settings: Mapping[str, Any], *, is_table: bool, is_windowed: bool = False) -> str:
+    """Return the cleanup policy of a new topic. As in ksqlDB, retention removes old windows, but not other rows."""
+    limits = [name for name in ("retention_ms", "retention_bytes") if settings.get(name, -1) != -1]
+    default = "delete" if not is_table else "compact,delete" if is_windowed and limits else "compact"
+    policy: str = settings.get("cleanup_policy", default)
+    if limits and "delete" not in policy:
+        raise ConfigError(
+            f"{limits[0]} has no effect with cleanup_policy={policy!r}: remove it, or add cleanup_policy = "
+            "'compact,delete' to delete old rows"
+        )
+    return policy
 
 
 def _check_no_cycle(new: Definition, others: Sequence[Definition]) -> None:
@@ -302,13 +321,11 @@ def declare(store: Store, statement: Create) -> str:
     """Store the columns of a topic, and create the topic if it is missing. Return a message."""
     assert isinstance(statement.body, str)
     name, is_table = _topic_name(store, statement.name), statement.kind == "TABLE"
-    _check_options(statement.options, ["partitions"], name)
-    types = declared_types(statement.body)
-    partitions = _partitions(statement.options, 1)
-    topic = catalog.open_or_create(
-        store, name, partitions=partitions, cleanup_policy="compact" if is_table else "delete"
-    )
-    if ("compact" in topic.settings["cleanup_policy"]) != is_table:
+    settings, types = _topic_settings(store, statement, name, ()), declared_types(statement.body)
+    settings = {"partitions": 1, **settings, "cleanup_policy": _policy(settings, is_table=is_table)}
+    is_valid = ("compact" in settings["cleanup_policy"]) == is_table
+    topic = catalog.open_or_create(store, name, **settings) if is_valid else None
+    if topic is None or ("compact" in topic.settings["cleanup_policy"]) != is_table:
         what = "not compacted, so it is a stream: use CREATE STREAM" if is_table else "compacted: use CREATE TABLE"
         raise QueryError(f"the topic {name!r} is {what}")
     current = Catalog(store)

@@ -13,7 +13,6 @@ import pyarrow as pa
 from kafkalite.errors import OffsetOutOfRangeError, QueryError
 from kafkalite.formats.tables.chunk import Chunk, latest
 from kafkalite.formats.tables.kinds import quoted
-from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.topics import SourceTopic
 
@@ -30,7 +29,7 @@ class Input:
 
     Attributes:
         relation: The name of the view that has the undecorated Arrow columns.
-        is_provisional: Whether the topic had no record yet from which to infer columns.
+        is_provisional: Whether the topic had no value yet from which to infer columns.
         placeholders: Columns that the query names, and that are null while the input is provisional.
     """
 
@@ -47,7 +46,7 @@ class Input:
         """`known` are the types of an earlier run. With `is_pinned`, a column of numbers never becomes text."""
         self.topic = topic
         self.relation = f"#{topic.name}"
-        self.is_provisional = known is None and not any(offset_ranges(topic.raw).values())
+        self.is_provisional = known is None and not topic.has_values()
         self.placeholders: list[str] = []
         self.layout = topic.layout(words, known)
         self._database, self._words = database, words
@@ -129,7 +128,7 @@ class JoinedTable:
 
     def update(self) -> bool:
         """Apply the topic's new records, and return whether the columns have changed."""
-        if self.input.is_provisional and any(offset_ranges(self.input.topic.raw).values()):
+        if self.input.is_provisional and self.input.topic.has_values():
             self.input.reset()
         is_changed = False
         while self.input.is_changed or not self._applied():

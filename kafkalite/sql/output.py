@@ -210,6 +210,23 @@ class RecordOutput:
         self._check_limits(parts["_key"], parts["_value"], parts["_headers"])
         return list(zip(*(parts[name] for name in PARTS), partitions, strict=True))
 
+    @property
+    def keeps_keys(self) -> bool:
+        """Whether each record has the key of its source record. Known after `bind`."""
+        return "_key" in self._copied
+
+    def tombstones(self, chunk: Chunk, indexes: Sequence[int]) -> list[tuple[int, Any]]:
+        """Return the index and the copy of each of these tombstones. One without a key deletes nothing in a table."""
+        _, times_ms, keys, _, headers = chunk.columns
+        return [
+            (
+                at,
+                (None, keys[at], times_ms[at], headers[at] if "_headers" in self._copied else (), chunk.partitions[at]),
+            )
+            for at in indexes
+            if keys[at] is not None or not self._needs_key
+        ]
+
     def _headers(self, headers: dict[Any, Any]) -> list[tuple[str, bytes | None]]:
         return [
             (str(name), value if isinstance(value, bytes | None) else self._header_bytes(str(value)))

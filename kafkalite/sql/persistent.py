@@ -57,8 +57,10 @@ STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_r
 class Compiled:
     """A definition, bound to the columns of its topics."""
 
-    def __init__(self, store: Store, definition: Definition, types: Types, handles: Sequence[AnyTopic]) -> None:
-        """Raises `QueryError`, `UnsupportedError` or `UnknownTopicError`."""
+    def __init__(
+        self, store: Store, definition: Definition, types: Types, handles: Sequence[AnyTopic], **settings: Any
+    ) -> None:
+        """`settings` are those of a missing target. Raises `QueryError`, `UnsupportedError` or `UnknownTopicError`."""
         if missing := set(definition.typed) - {topic.name for topic in handles}:
             raise UnsupportedError(
                 f"the query {definition.name!r} was created with the serdes of {min(missing)!r}, and cannot decode "
@@ -69,7 +71,7 @@ class Compiled:
             lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
         )
         self._store_catalog = Catalog(store)
-        settings = {**plan.source.raw.settings, "cleanup_policy": "delete"}
+        settings = {**plan.source.raw.settings, "cleanup_policy": "delete", **settings}
         partitions = plan.source.raw.partition_count
         with suppress(UnknownTopicError):
             target = store.topic(definition.target, create=False)
@@ -186,8 +188,8 @@ class Run:
                 f"{name!r}: change it back, or DROP the query"
             )
         is_same_topic = checkpoint.source_id in ("", plan.source.raw.topic_id)
-        if not committed and not is_same_topic and plan.source.is_compacted:
-            raise QueryError(f"the table {plan.source.name!r} was deleted and created again: DROP the query {name!r}")
+        if not is_same_topic and (plan.uses_offsets or (not committed and plan.source.is_compacted)):
+            raise QueryError(f"the topic {plan.source.name!r} was deleted and created again: DROP the query {name!r}")
         before = checkpoint.positions if is_same_topic else {}
         positions = before | {one.partition: one.committed or 0 for one in committed}
         if not positions and not plan.source.is_compacted:  # `seek` raises if later records were removed

@@ -4,6 +4,10 @@ The SELECT runs once per chunk. Over a stream and without groups, its rows are t
 remembers which keys are part of the result, so that an update or a tombstone can take back the old row. `aggregation`
 and `window` explain the rest.
 
+A stream's tombstones are rows only if the query names a column that shows them. Otherwise they are skipped, or copied
+to a target that keeps the keys. A tombstone has no fields, so only the conditions on its metadata can exclude it.
+ksqlDB drops it at any WHERE, which leaves deleted rows in the target.
+
 A chunk changes the state only if all of it succeeds. If it fails, each half is tried, until the record that fails is
 found.
 """
@@ -20,17 +24,19 @@ import pyarrow as pa
 from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
+from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Interruptible
 from kafkalite.sql.inputs import POSITION, Input, JoinedTable, record_name
-from kafkalite.sql.output import Output, Rows
+from kafkalite.sql.ksql import PSEUDOCOLUMNS
+from kafkalite.sql.output import Output, RecordOutput, Rows
 from kafkalite.sql.plan import Plan
 from kafkalite.sql.state import GROUP, ROW, QueryState
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.syntax import Node, expression, qualified, text_of, walk
+from kafkalite.sql.syntax import Node, conjuncts, expression, parse, qualified, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 
@@ -99,7 +105,7 @@ class Pipeline:
         self._joined = [JoinedTable(database, one) for one in others]
         self._windows: dict[int, list[bytes]] = {}
         """The groups of each open window, by its start."""
-        self._query = ""
+        self._query = self._tombstone_query = ""
         self._has_warned = self._has_results = False
         self._interruptible(self._prepare)
 
@@ -145,6 +151,8 @@ class Pipeline:
             taken = {column.lower() for one in owners for column in one.columns} | (set() if rest else aliases)
             owner = next((one for one in owners if one in empty), None)
             if owner is not None and name.lower() not in taken and name != START_COLUMN:
+                if name.lower() in PSEUDOCOLUMNS:
+                    raise QueryError(f"column {quoted(name)} not found in topic {owner.topic.name!r}")
                 owner.placeholders.append(name)
 
     def _bind(self) -> None:
@@ -163,10 +171,28 @@ class Pipeline:
             ids = [f"{quoted(plan.alias)}.{name}" for name in POSITION]
         self._query = self._output.bind(database, node, [expression(database, one) for one in ids], self.aggregation)
         database.sql(self._query)
+        is_keeping = isinstance(self._output, RecordOutput) and self._output.keeps_keys
+        if is_keeping and not plan.is_stateful and not source.layout.shows_tombstones:
+            self._tombstone_query = self._tombstone_select(node, ids)
         is_open = plan.has_star and any(
             one.is_provisional and not one.topic.declares_fields for one in self._inputs.values()
         )
         self.columns = () if is_open else tuple(names)
+
+    def _tombstone_select(self, node: Node, ids: Sequence[str]) -> str:
+        """Return the SELECT of the positions of the records that satisfy the conditions on their metadata."""
+        alias, topic = self._plan.alias.lower(), self._plan.source.name
+        select = parse(
+            self._database, f"SELECT {', '.join(ids)} FROM {quoted(topic)} {quoted(alias)} WHERE true AND true"
+        )
+        metadata = [path for name in METADATA_COLUMNS for path in ([name], [alias, name])]
+        select["where_clause"]["children"] += [
+            condition
+            for condition in conjuncts(node["where_clause"])
+            if all(part["column_names"][:2] in metadata for part in walk(condition) if part["class"] == "COLUMN_REF")
+            and not any(part["class"] == "STAR" for part in walk(condition))
+        ]
+        return text_of(self._database, select)
 
     def _with_window(self, node: Node, columns: Mapping[str, str]) -> Node:
         """Group by the window too. A stored row always says which window it belongs to."""
@@ -240,7 +266,7 @@ class Pipeline:
         poll = self.stream.poll_merged if is_merged else self.stream.poll
         chunk = poll() if waits else None
         if chunk is not None:
-            self._interruptible(self._update_inputs)
+            self._interruptible(lambda: self._update_inputs(chunk))
             for step in self._bisect_failures(
                 range(len(chunk.partitions)), lambda indexes: self._try_records(chunk, indexes)
             ):
@@ -267,8 +293,8 @@ class Pipeline:
                 {group_id: AggregateGroup(*self.state.get(group_id)) for group_id in self.state.keys(GROUP)}
             )
 
-    def _update_inputs(self) -> None:
-        if self._source.is_provisional:
+    def _update_inputs(self, chunk: Chunk) -> None:
+        if self._source.is_provisional and (chunk.without_tombstones().partitions or not self._query):
             self._source.reset()
             self._prepare()
         types = self.types
@@ -321,14 +347,17 @@ class Pipeline:
     def _apply(self, chunk: Chunk) -> PipelineStep:
         """Process records. If this raises, the state is unchanged."""
         source = self._plan.source
-        current = self._latest_rows(chunk) if source.is_compacted else chunk
-        observed = None if self.event_time is None else self.event_time.observe(chunk)
+        is_whole = self._tombstone_query or self._source.layout.shows_tombstones
+        current = self._latest_rows(chunk) if source.is_compacted else chunk if is_whole else chunk.without_tombstones()
+        observed = None if self.event_time is None else self.event_time.observe(current)
         types = self._source.layout.types()
         table, invalid = self._source.decode(current)
         if self._source.is_changed:
             self._check_widening(self._source, types)
             self._bind()
-        live = [value is not None for value in current.columns.values] if source.is_compacted else None
+        values = current.columns.values
+        hides_tombstones = source.is_compacted or (self._tombstone_query and not all(values))
+        live = [value is not None for value in values] if hides_tombstones else None
         self._register(table if live is None else table.filter(pa.array(live)), observed.times_ms if observed else [])
         if source.is_compacted:
             changes = self._table_changes(current, table)
@@ -339,11 +368,17 @@ class Pipeline:
             if self._joined:  # a join may change the order
                 rows = [row for _, row in sorted(zip(_indexes(chunk, rows), rows, strict=True), key=itemgetter(0))]
             changes = self._output.changes(Rows(rows, None, lambda: chunk.pick(_indexes(chunk, rows))))
+            if live is not None:
+                assert isinstance(self._output, RecordOutput)
+                self._register(table.filter(pa.array([not is_live for is_live in live])), [])
+                deleted = _indexes(chunk, self._database.execute(self._tombstone_query).fetchall())
+                both = [*zip(_indexes(chunk, rows), changes, strict=True), *self._output.tombstones(chunk, deleted)]
+                changes = [change for _, change in sorted(both, key=itemgetter(0))]
         if self.event_time is not None and observed is not None:
             self.event_time.stream_times_ms = observed.stream_times_ms
             if observed.future and not self._has_warned:
                 self._has_warned = True
-                name = record_name(source.name, chunk, observed.future[0])
+                name = record_name(source.name, current, observed.future[0])
                 log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
         self._has_results = True
         messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]

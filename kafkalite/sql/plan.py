@@ -16,8 +16,19 @@ from kafkalite import Store
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.sql.columns import type_name, usage
 from kafkalite.sql.database import Interruptible, connect
+from kafkalite.sql.ksql import BY_OFFSET, expanded, uses_offsets
 from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select
-from kafkalite.sql.syntax import Node, expression, normalized, parse, replace, string_literal, walk, with_aliases
+from kafkalite.sql.syntax import (
+    Node,
+    conjuncts,
+    expression,
+    normalized,
+    parse,
+    replace,
+    string_literal,
+    walk,
+    with_aliases,
+)
 from kafkalite.sql.topics import AnyTopic, SourceTopic, referenced_topics
 
 PLAIN: Final = "use it in a plain query, without EMIT, over the topic or the query's target"
@@ -40,22 +51,15 @@ CLOCKS: Final = {
 }
 """The functions that read the clock, and their types. In a streaming query they all return the time of its start."""
 CLOCK_KEYWORDS: Final = ("current_timestamp", "current_date", "current_time", "localtimestamp", "localtime")
+FROZEN_CLOCK: Final = (
+    "the clock stays at the query's start, so it is only for WHERE _timestamp > now(). Use _timestamp for a record's "
+    "time, WINDOW for recent records, or a parameter for a fixed time"
+)
 ADDITIVE: Final = ("count_star", "count", "sum", "avg", "mean")
 """The aggregates from which a row can be subtracted."""
 EXTREMES: Final = ("min", "max")
 TYPE_DEPENDENT: Final = ("//", "divide", "||", "concat", "concat_ws", "format", "printf", "hash", "typeof", "to_json")
 """The functions that have different results for 1 and 1.0."""
-KSQL_FUNCTIONS: Final = {
-    "latest_by_offset": "insert the records into a compacted topic with the group AS _key, or use arg_max(x, _offset) "
-    "in a plain query",
-    "earliest_by_offset": "use arg_min(x, _offset) in a plain query",
-    "count_distinct": "use count(DISTINCT x) in a plain query",
-    "collect_list": "use list(x) in a plain query",
-    "collect_set": "use list(DISTINCT x) in a plain query",
-    "topk": "use max(x, k) in a plain query",
-    "extractjsonfield": "use x->>'name'",
-    "explode": "use unnest(x)",
-}
 
 
 class Functions(NamedTuple):
@@ -71,7 +75,7 @@ def functions() -> Functions:
     with connect() as database:
         query = "SELECT function_name, function_type, stability, macro_definition FROM duckdb_functions()"
         rows = database.execute(query).fetchall()
-    aggregates = {name for name, kind, *_ in rows if kind == "aggregate"}
+    aggregates = {name for name, kind, *_ in rows if kind == "aggregate"} | set(BY_OFFSET)
     volatile = {name for name, _, stability, _ in rows if stability == "VOLATILE"} - {"error"}
     macros = [(name, text) for name, kind, _, text in rows if kind == "macro"]
     volatile |= {name for name, text in macros if "current_timestamp" in text}
@@ -119,6 +123,7 @@ class Plan:
         topics: The source and the joined tables, by the query's names for them.
         words: The names that may be columns.
         has_star: Whether the query also uses columns that it does not name.
+        uses_offsets: Whether its state depends on the order of the source's offsets.
     """
 
     def __init__(
@@ -140,7 +145,10 @@ class Plan:
         self.is_aggregated = bool(is_grouped) or any(map(is_aggregate, walk(node)))
         self.aliases = [item["alias"] for item in node["select_list"]]
         self._refuse(self._unsupported_changes(node))
+        self._refuse(self._frozen_clocks(node))
+        self.uses_offsets = uses_offsets(node)
         node["select_list"] = with_aliases(database, node["select_list"])
+        node = expanded(database, node, {topic.name.lower(): topic.is_compacted for topic in self.topics.values()})
         self.node: Node = replace(node, lambda part: self._defined(database, part, literals, now))
         self.words, _, self.has_star = usage(self.node, ())
 
@@ -199,13 +207,12 @@ class Plan:
     ) -> Node | None:
         """Return the definition of a parameter, a reading of the clock or a column of the window, or else None."""
         column = part["column_names"][0] if len(part.get("column_names", ())) == 1 else ""
-        clock = column.lower() if column.lower() in CLOCK_KEYWORDS else part.get("function_name")
         if part["class"] == "PARAMETER":
             text = literals.get(part["identifier"].lower())
             if text is None:
                 raise QueryError(f"there is no value for the parameter {part['identifier']}")
-        elif clock in CLOCKS:
-            text = f"{string_literal(now)}::TIMESTAMPTZ::{CLOCKS[clock]}"
+        elif clock := _clock_type(part):
+            text = f"{string_literal(now)}::TIMESTAMPTZ::{clock}"
         else:
             text = None if self.window is None else self.window.columns().get(column.lower())
         return None if text is None else expression(database, text) | {"alias": part["alias"] or column}
@@ -236,10 +243,11 @@ class Plan:
             if part["class"] in CLASSES:
                 construct, alternative = CLASSES[part["class"]]
                 yield f"{construct} {self._text(part)}", alternative
-            elif name in KSQL_FUNCTIONS:
-                yield self._text(part), KSQL_FUNCTIONS[name]
             elif name in functions().volatile or (name == "age" and len(part["arguments"]) == 1):
-                yield self._text(part), "its result changes between runs; use now(), _timestamp or hash(_offset)"
+                yield (
+                    self._text(part),
+                    "its result changes between runs; use _timestamp, hash(_offset) or WHERE _timestamp > now()",
+                )
 
     def _unsupported_source(self, source: Node) -> Iterator[tuple[str, str]]:
         if source["type"] == "EMPTY":
@@ -288,13 +296,41 @@ class Plan:
         name = part["function_name"]
         if part["distinct"]:
             yield self._text(part), "create a table that also groups by that value, and aggregate over the table"
-        elif name not in (*ADDITIVE, *EXTREMES) or part["order_bys"]["orders"] or len(part["arguments"]) > 1:
-            yield self._text(part), f"only count, sum, avg, min and max of one value are; {PLAIN}"
-        elif name in EXTREMES and self.source.is_compacted:
+        elif name not in BY_OFFSET and (
+            name not in (*ADDITIVE, *EXTREMES) or part["order_bys"]["orders"] or len(part["arguments"]) > 1
+        ):
+            yield self._text(part), f"only count, sum, avg, min, max, {' and '.join(BY_OFFSET)} are; {PLAIN}"
+        elif name not in ADDITIVE and self.source.is_compacted:
             yield (
                 f"{self._text(part)} over the compacted topic {self.source.name!r}",
                 f"only count, sum and avg can take back a row; {PLAIN}",
             )
+
+    def _frozen_clocks(self, node: Node) -> Iterator[tuple[str, str]]:
+        """Yield each reading of the clock that does not merely say where the query starts.
+
+        A total since `now() - INTERVAL 1 HOUR` or `today()` looks as if old records would leave it, but none does.
+        """
+
+        def is_start(condition: Node) -> bool:
+            sides = [condition.get("left", {}), condition.get("right", {})]
+            column, bound = sides[::-1] if "LESSTHAN" in condition["type"] else sides
+            names = [name.lower() for name in column.get("column_names", ())]
+            if "THAN" not in condition["type"] or names not in (["_timestamp"], [self.alias.lower(), "_timestamp"]):
+                return False
+            if self.is_aggregated and self.window is None:
+                return _clock_type(bound) in ("TIMESTAMPTZ", "TIMESTAMP")
+            return all(part["class"] != "COLUMN_REF" or _clock_type(part) for part in walk(bound))
+
+        conditions = [one for one in conjuncts(node["where_clause"]) if not is_start(one)]
+        for part in filter(_clock_type, walk(node | {"where_clause": conditions})):
+            yield f"{self._text(part)} in this place", FROZEN_CLOCK
+
+
+def _clock_type(part: Node) -> str | None:
+    """Return the type of an expression that reads the clock, or else None."""
+    column = ".".join(part.get("column_names", ())).lower()
+    return CLOCKS.get(column if column in CLOCK_KEYWORDS else part.get("function_name", ""))
 
 
 def _tables(source: Node) -> list[Node]:

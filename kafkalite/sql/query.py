@@ -9,14 +9,14 @@ import duckdb
 
 from kafkalite import Store
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Interruptible, add_table, connect
+from kafkalite.sql.ksql import expanded, uses_offsets
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
 from kafkalite.sql.stored import StoredRecords
-from kafkalite.sql.syntax import Node, parse, walk
+from kafkalite.sql.syntax import Node, parse, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.topics import AnyTopic, SourceTopic, infer, referenced_topics, visible_topics, with_hint
 
@@ -135,6 +135,10 @@ class StoredQuery:
         tables = [one for one in tokens if self._tree is None or one.strip('"').lower() in self._usage.tables]
         for name in referenced_topics(store, tables):
             self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+        if self._tree is not None and uses_offsets(self._tree):
+            is_table = {name.lower(): source.topic.is_compacted for name, source in self._sources.items()}
+            tree = self._tree
+            self._query = self._interruptible(lambda: text_of(self._database, expanded(self._database, tree, is_table)))
         if any(part["class"] == "SUBQUERY" for part in walk(self._tree)):
             self._find_shadowing_fields()
         self._bind()
@@ -204,9 +208,7 @@ class StoredQuery:
 
     def _explained(self, error: QueryError) -> QueryError:
         sources = self._sources.items()
-        empty = [
-            name for name, one in sources if not one.layout.columns and not any(offset_ranges(one.topic.raw).values())
-        ]
+        empty = [name for name, one in sources if not one.layout.columns and not one.topic.has_values()]
         error = columns.explain(error, self._usage.names, {name: source.layout for name, source in sources})
         # A new error, because a reference cycle would keep the database and its threads until a garbage collection.
         return QueryError(str(with_hint(self._store, self._query, error, empty)))

@@ -28,7 +28,8 @@ class StoredRecords:
         key = condition.key(self._layout) if condition is not None and topic.has_key_index else None
         if not topic.is_compacted:
             ranges = ranges if condition is None else prune(topic.raw, ranges, condition)
-            yield from from_batches(read_ranges(topic.raw, ranges) if key is None else _history(topic.raw, ranges, key))
+            chunks = from_batches(read_ranges(topic.raw, ranges) if key is None else _history(topic.raw, ranges, key))
+            yield from chunks if self._layout.shows_tombstones else map(Chunk.without_tombstones, chunks)
             return
         if key is not None and self._state is None and not repeatable:
             yield from from_records(filter(None, (topic.raw.get(key, partition=number) for number in ranges)))

@@ -52,6 +52,13 @@ def walk(tree: Any) -> Iterator[Node]:
         yield from walk(part)
 
 
+def conjuncts(condition: Node | None) -> list[Node]:
+    """Return the conditions that AND combines."""
+    if condition is not None and condition["type"] == "CONJUNCTION_AND":
+        return [one for child in condition["children"] for one in conjuncts(child)]
+    return [] if condition is None else [condition]
+
+
 def replace(tree: Any, change: Callable[[Node], Node | None]) -> Any:
     """Copy a tree, replacing each expression with what `change` returns. None keeps it and descends into it."""
     if isinstance(tree, list):

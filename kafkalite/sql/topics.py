@@ -18,6 +18,7 @@ from kafkalite.formats.tables.layout import Layout, sample
 from kafkalite.formats.tables.loading import Loader
 from kafkalite.formats.tables.readers import offset_ranges, read_ranges
 from kafkalite.formats.tables.registered import Schemas
+from kafkalite.sql.ksql import spelling_hint
 
 AnyTopic = Topic[Any, Any]
 RawTopic = Topic[bytes, bytes | None]
@@ -51,6 +52,11 @@ class SourceTopic:
             Loader(serde, Schemas(self._store)).format for serde in (self._typed.key_serde, self._typed.value_serde)
         )
         return key == "custom" or value not in ("bytes", "json")
+
+    def has_values(self) -> bool:
+        """Return whether there is a record from which to infer columns."""
+        batches = read_ranges(self.raw, offset_ranges(self.raw))
+        return any(value is not None for batch in batches for value in batch.values)
 
     def initial_layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
         """Return the columns that are known without reading a record."""
@@ -120,6 +126,8 @@ def with_hint(store: Store, query: str, error: QueryError, empty_topics: Sequenc
     `empty_topics` are the referenced topics whose fields are unknown.
     """
     message, topics = str(error), store.topics()
+    if hint := spelling_hint(message):
+        return QueryError(f"{message.splitlines()[0]}\n{hint}")
     if empty_topics and message.startswith("Binder Error"):
         return QueryError(
             f"{message}\nTopic {empty_topics[0]!r} is empty, so its fields are not known: append a record, or pass a "

@@ -128,7 +128,8 @@ def parse_copy(statement: str) -> Export:
         raise CommandFailedError("COPY … FROM is not supported: load a file with `kafkalite produce`")
     if len(rest) < 2 or rest[0].text.upper() != "TO" or not re.fullmatch(r"'(?:[^']|'')+'", rest[1].text):
         raise CommandFailedError(f"this form of COPY is not supported: write {COPY_SYNTAX}")
-    query = statement[tokens[0].end : tokens[last].start] if last else f"FROM {tokens[0].text}"
+    whole_topic = f"FROM {tokens[0].text} SELECT * EXCLUDE (_is_tombstone)"  # naming the column keeps tombstones
+    query = statement[tokens[0].end : tokens[last].start] if last else whole_topic
     path = rest[1].text[1:-1].replace("''", "'")
     file_format = _format_option(rest[2:]) or format_of(path)
     if file_format is None:

@@ -34,6 +34,11 @@ class Chunk(NamedTuple):
         """Return the records at these indexes."""
         return Chunk([self.partitions[index] for index in indexes], pick(self.columns, indexes))
 
+    def without_tombstones(self) -> "Chunk":
+        """Return the records that have a value."""
+        values = self.columns.values
+        return self if all(values) else self.pick([index for index, value in enumerate(values) if value is not None])
+
 
 class _Builder:
     """Collects batches into a chunk."""

@@ -7,6 +7,7 @@ r"""Records as Arrow: the columns of a topic, and its records as rows.
     _error                     why a key, a value or a field cannot be read; otherwise null
     _value                     the whole value as text, if values have no fields, or on request
     _key_bytes _value_bytes    the raw bytes, on request
+    _is_tombstone              whether the value is null, on request
 
 In the text of keys and headers, `\xNN` stands for a byte that is not UTF-8, and `\x5c` for a backslash that would
 otherwise start such an escape. Different bytes therefore have different text.
@@ -60,9 +61,10 @@ METADATA_COLUMNS: Final[Mapping[str, pa.DataType]] = {
     "_value": pa.string(),
     "_key_bytes": pa.binary(),
     "_value_bytes": pa.binary(),
+    "_is_tombstone": pa.bool_(),
 }
 """The columns that do not come from fields."""
-ON_REQUEST: Final = ("_value", "_key_bytes", "_value_bytes")
+ON_REQUEST: Final = ("_value", "_key_bytes", "_value_bytes", "_is_tombstone")
 
 _ESCAPE: Final = re.compile(rb"\\x(5c|[89a-f][0-9a-f])")
 _KEY_SERDES: Final[Mapping[str, Any]] = {"int": IntSerde(), "json": JSON, "msgpack": MSGPACK}
@@ -114,6 +116,8 @@ class Layout:
         """
         self.topic = topic
         self._words, self._folded_words = set(words), set(map(fold, words))
+        self.shows_tombstones = not self._folded_words.isdisjoint(("_is_tombstone", "_value", "_value_bytes"))
+        """Whether the query names a column that tells a tombstone from a row of nulls. Otherwise it skips them."""
         self._known = dict(known or {})
         key_type, _, key_format = self._known.get("_key", "").partition(_KEY_FORMAT)
         self._schemas = schemas = Schemas(store)
@@ -401,6 +405,8 @@ class Layout:
                 return pa.array([_header_map(headers) for headers in chunk.columns.headers], arrow)
             case "_value":
                 return self._whole_values(reading)
+            case "_is_tombstone":
+                return pa.array([value is None for value in chunk.columns.values], arrow)
         stored = {"_offset": chunk.columns.offsets, "_key_bytes": chunk.columns.keys, "_partition": chunk.partitions}
         return pa.array(stored.get(name, chunk.columns.values), arrow)
 

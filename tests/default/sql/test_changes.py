@@ -196,7 +196,7 @@ def test_records_that_the_condition_excludes_are_not_read(store: kafkalite.Store
 def test_columns_have_the_names_of_other_queries(store: kafkalite.Store) -> None:
     store.topic("order-events", value=kafkalite.JSON).append({"n": 3, "item": "tea"}, headers={"a": b"b"})
     for text in (
-        """SELECT N, n + 1, upper(item), now() > _timestamp, _headers['a'], o.item FROM "order-events" o""",
+        """SELECT N, n + 1, upper(item), _timestamp, _headers['a'], o.item FROM "order-events" o""",
         """SELECT upper(Item), N, count(*), sum(n) + 1 FROM "order-events" GROUP BY n, item""",
     ):
         row, wanted = next(store.sql(f"{text} EMIT CHANGES")), next(store.sql(text))
@@ -247,7 +247,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT n FROM orders WHERE random() < 0.5", "random()"),
         ("SELECT n FROM orders WHERE _timestamp > ago(INTERVAL 1 HOUR)", "now()"),
         ("SELECT geomean(n) FROM orders", "geomean(n)"),
-        ("SELECT latest_by_offset(n) FROM orders", "arg_max"),
+        ("SELECT latest_by_offset(n) FROM stock", "latest_by_offset(n)"),
         ("SELECT n FROM orders TABLESAMPLE 10%", "orders"),
         ("SELECT n FROM orders PARTITION BY n", "AS _key"),
         ("INSERT INTO x (n) SELECT n FROM orders", "list of columns"),

@@ -5,8 +5,9 @@ The reference is DuckDB's plain query over typed rows that never pass through ka
 
 import json
 import random
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
@@ -72,6 +73,7 @@ ADDITIVE = [
     *("count(*) FILTER (z = 'xa')", "sum(i::DECIMAL(30, 2) * 0.25)", "coalesce(sum(w), -1)"),
 ]
 EXTREMES = ["min(i)", "max(f)", "max(k)", "min(z)", "max(w) - min(w)", "max(t._timestamp)", "min(b)"]
+EXTREMES += ["latest_by_offset(w)", "earliest_by_offset(z)", "latest_by_offset(k, false)", "earliest_by_offset(f)"]
 HAVINGS = ["count(*) > 1", "count(*) % 2 = 1", "sum(i) > 3", "sum(w) < 6", "count(z) = 0", "avg(i) BETWEEN 1 AND 4"]
 
 
@@ -130,6 +132,16 @@ def generate_query(chance: random.Random, *, is_table: bool, partitions: int, ma
     return Query(items, groups, where, having, join, window, bool(window) and chance.random() < 0.5, skips)
 
 
+def by_sorting(call: re.Match[str]) -> str:
+    """Define `latest_by_offset` and `earliest_by_offset` by sorting a group's records."""
+    function = "last" if call[1] == "latest" else "first"
+    rows = "" if call[3] else f"FILTER ({call[2]} IS NOT NULL)"
+    return (
+        f"if(count(DISTINCT t._partition) {rows} = 1, {function}({call[2]} ORDER BY t._offset) {rows}, "
+        f"{function}({call[2]} ORDER BY t._timestamp, t._partition, t._offset) {rows})"
+    )
+
+
 @cache
 def reference_database() -> duckdb.DuckDBPyConnection:
     database = duckdb.connect(config={"threads": 1})
@@ -141,6 +153,7 @@ def reference_database() -> duckdb.DuckDBPyConnection:
 def reference(query: Query, rows: list[dict[str, Any]], *, is_table: bool) -> list[tuple[Any, ...]]:
     """Return the plain query's result over these records."""
     database = reference_database()
+    query = replace(query, items=[re.sub(r"(\w+)_by_offset\((\w)(, false)?\)", by_sorting, one) for one in query.items])
     columns = TYPES | {"_key": "VARCHAR", "_partition": "INT", "_offset": "BIGINT", "ms": "BIGINT", "dead": "BOOLEAN"}
     database.register("texts", pa.table({"text": pa.array(map(json.dumps, rows), pa.string())}))
     typed = ", ".join(f"(text->>'{name}')::{kind} AS {name}" for name, kind in columns.items())
@@ -148,8 +161,8 @@ def reference(query: Query, rows: list[dict[str, Any]], *, is_table: bool) -> li
     if query.skips:
         source = f"FROM ({source}) WHERE c IS NULL OR TRY_CAST(c AS INTEGER) IS NOT NULL"
     if is_table:
-        source = f"FROM (FROM ({source}) QUALIFY _offset = max(_offset) OVER (PARTITION BY _key)) WHERE NOT dead"
-    database.execute(f"CREATE OR REPLACE TABLE records AS {source}")
+        source = f"FROM ({source}) QUALIFY _offset = max(_offset) OVER (PARTITION BY _key)"
+    database.execute(f"CREATE OR REPLACE TABLE records AS FROM ({source}) WHERE NOT dead")
     if query.window is None:
         return database.execute(query.text("records t")).fetchall()
     size, advance, grace = query.window
@@ -213,7 +226,7 @@ class Case:
             }
             if self.rows and chance.random() < 0.2:
                 del value[chance.choice(list(value))]
-            is_dead = bool(self.rows) and chance.random() < (0.25 if self.is_table else 0.03)
+            is_dead = bool(self.rows) and chance.random() < (0.25 if self.is_table else 0.1)
             key, ms = f"k{chance.randrange(7)}", START_MS + 1500 * len(self.rows) - chance.randrange(9000)
             at = self.topic.append(None if is_dead else json.dumps(value).encode(), key=key.encode(), timestamp_ms=ms)
             position = {"_key": key, "_partition": at.partition, "_offset": at.offset, "ms": ms, "dead": is_dead}
