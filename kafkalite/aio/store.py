@@ -281,7 +281,7 @@ class Store:
         Each topic is a table. Its columns are the fields of its JSON values, plus `_key`, `_partition`, `_offset`,
         `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
         compacted topic contains the latest record of each key. The query sees the records that are visible at the time
-        of the call.
+        of the call. It skips a stream's tombstones, unless it names `_is_tombstone`, `_value` or `_value_bytes`.
 
         A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
         compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.
@@ -305,6 +305,7 @@ class Store:
             QueryError: The statement is invalid, or conflicts with an existing query.
             UnknownTopicError: A streaming query names a topic that does not exist.
             ConfigError: An option is invalid, or a persistent query would read its own results.
+            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
         self._context.check_open()

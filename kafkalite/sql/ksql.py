@@ -9,15 +9,16 @@ precedence that `a->b + 1` means `a->(b + 1)`.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import duckdb
 
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.sql.syntax import Node, expression, replace, walk, with_aliases
 
+QUOTES: Final = '"`'
 BY_OFFSET: Final = {"latest_by_offset": "max", "earliest_by_offset": "min"}
 PSEUDOCOLUMNS: Final = ("rowtime", "rowkey", "rowpartition", "rowoffset", "windowstart", "windowend")
 SPELLINGS: Final = {
@@ -49,12 +50,11 @@ SPELLINGS: Final = {
         "array_union": "list_distinct(a || b)",
         "array_join": "array_to_string(x, ',')",
         "slice": "x[first:last]",
-        "transform": "list_transform(x, lambda item: …)",
+        "transform =>": "list_transform(x, lambda item: …), list_filter or list_reduce",
         "extractjsonfield": "x->>'$.name'",
         "is_json_string": "json_valid(x)",
         "to_json_string": "to_json(x)",
         "json_array_contains": "json_contains(x, to_json(item))",
-        "regexp_split_to_array": "string_split_regex(x, pattern)",
         "to_bytes from_bytes": "encode(x), decode(x), from_base64(x) or base64(x)",
         "unix_timestamp": "epoch_ms(x)",
         "from_unixtime": "epoch_ms(milliseconds)",
@@ -74,10 +74,31 @@ SPELLINGS: Final = {
 }
 """What to use in place of ksqlDB's names. The name of an option ends in `=`."""
 MISSING_NAME: Final = re.compile(
-    r"""(?:[Cc]olumn(?: named)?|Function with name) "?(\w+)"? (?:was not|not|does not|referenced|in the \w+ clause)"""
+    r"""(?:[Cc]olumn(?: named)?|Function with name) "?(\w+|=>)"? (?:was not|not|does not|referenced|in the \w+ clause)"""
     r"""|does not have a column named "(\w+)\""""
 )
 """DuckDB's messages for an unknown column or function."""
+FIELD_NAME: Final = re.compile(r'(?!CASE$|NULL$)[^\W\d]\w*|".*"|[`*].*', re.IGNORECASE | re.DOTALL)
+
+
+def check_tokens(tokens: Sequence[str]) -> None:
+    """Raise `QueryError` for the expressions of ksqlDB that DuckDB would accept with another meaning."""
+    padded = ["", *tokens, "", "", "", ""]
+    for index, word in enumerate(tokens):
+        left, _, right, after, comma, second = padded[index : index + 6]
+        if word == "->*" or (word == "->" and after != "(" and FIELD_NAME.fullmatch(right)):
+            owner, field = left if FIELD_NAME.fullmatch(left) else "…", "*" if word == "->*" else right
+            raise QueryError(
+                f"{owner}->{field} is not supported: write {owner}.{field} for a declared STRUCT, or "
+                f"{owner}->>'{field.strip(QUOTES)}' for JSON. For a path in a column, use json_extract(value, path); "
+                "for a lambda, `lambda x: …`"
+            )
+        is_literal_first = right == "(" and after.startswith("'") and comma == ","
+        if word.lower().startswith("regexp_extract") and is_literal_first and FIELD_NAME.fullmatch(second):
+            raise QueryError(
+                f"unlike in ksqlDB, the pattern is the second argument: write {word}(text, {after}). If {after} is "
+                "the text, put it in parentheses"
+            )
 
 
 def spelling_hint(message: str) -> str | None:

@@ -13,13 +13,13 @@
 The SELECT itself stays text, without the window and EMIT: `plan` has DuckDB parse it.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple, NoReturn
 
 import duckdb
 
 from kafkalite.errors import QueryError, UnsupportedError
+from kafkalite.sql.ksql import check_tokens
 from kafkalite.sql.window import DAY_MS, Window
 
 Parameters = Sequence[object] | Mapping[str, object]
@@ -28,7 +28,6 @@ Parameters = Sequence[object] | Mapping[str, object]
 OTHER_SYSTEMS: Final = "use Quix Streams or Flink, which both run against a served store"
 UNITS_MS: Final = {"MILLISECOND": 1, "SECOND": 1000, "MINUTE": 60_000, "HOUR": 3_600_000, "DAY": DAY_MS}
 MAX_DURATION_MS: Final = 36_500 * DAY_MS
-FIELD_NAME: Final = re.compile(r'(?!CASE$|NULL$)[^\W\d]\w*|".*"|[`*].*', re.IGNORECASE | re.DOTALL)
 MAX_OVERLAP: Final = 10_000
 """The maximum number of hopping windows that contain one record."""
 ALTERNATIVES: Final = {
@@ -117,7 +116,7 @@ def unquoted(text: str) -> str:
 def parse_statement(query: str) -> Statement | None:
     """Parse a statement, or return None if it is DuckDB's to parse. Raises `QueryError`, `UnsupportedError`."""
     parser = _Parser(query)
-    parser.refuse_arrows()
+    check_tokens([token.text for token in tokenize(query)])
     for words, alternative in ALTERNATIVES.items():
         if parser.accept(words):
             raise UnsupportedError(f"{words} is not supported: {alternative}")
@@ -183,18 +182,6 @@ class _Parser:
             raise QueryError("there are several statements: pass exactly one")
         if self._next < len(self._tokens):
             self._fail("the end of the statement")
-
-    def refuse_arrows(self) -> None:
-        """Raise for ksqlDB's `struct->field`, which DuckDB would take for JSON and a column with a path."""
-        texts = [token.text for token in self._tokens]
-        for left, arrow, right, after in zip(texts, texts[1:], [*texts[2:], ""], [*texts[3:], "", ""], strict=False):
-            if arrow == "->*" or (arrow == "->" and after != "(" and FIELD_NAME.fullmatch(right)):
-                owner, field = left if FIELD_NAME.fullmatch(left) else "…", "*" if arrow == "->*" else right
-                raise QueryError(
-                    f"{owner}->{field} is not supported: write {owner}.{field} for a declared STRUCT, or "
-                    f"{owner}->>'{unquoted(field)}' for JSON. For a path in a column, use json_extract(value, path); "
-                    "for a lambda, `lambda x: …`"
-                )
 
     def find(self, *choices: str, nested: bool = False) -> int | None:
         """Return the index of the next of these phrases. Unless `nested`, those in parentheses do not count."""

@@ -7,10 +7,15 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, QueryError, TopicSettingsError, UnsupportedError
+
+pytest.importorskip("duckdb")
+
+from kafkalite.sql.ksql import SPELLINGS
 from tests.default.sql.test_insertion import catch_up, latest, store
 from tests.kit.table import check_each
 
 __all__ = ["store"]  # fixtures
+pytestmark = pytest.mark.slow
 
 CHANGE = {"ts_ms": 1500, "path": "ts_ms", "source": {"ts_ms": 1000, "db": {"name": "shop"}}, "tags": ["x"]}
 
@@ -20,8 +25,9 @@ def forms(select: str) -> list[str]:
     return [select, f"{select} EMIT CHANGES", f"INSERT INTO out {select} EMIT CHANGES"]
 
 
-@pytest.mark.parametrize("is_declared", [False, True])
-def test_an_arrow_to_a_field_is_refused(store: kafkalite.Store, is_declared: bool) -> None:
+@pytest.mark.matrix
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_what_duckdb_would_misread_is_refused(store: kafkalite.Store, is_declared: bool) -> None:
     store.topic("changes", value=kafkalite.JSON).append(CHANGE)
     if is_declared:
         columns = "ts_ms BIGINT, path STRING, source STRUCT<ts_ms BIGINT, db STRUCT<name STRING>>, tags ARRAY<STRING>"
@@ -45,6 +51,8 @@ def test_an_arrow_to_a_field_is_refused(store: kafkalite.Store, is_declared: boo
         ("[source][1]->ts_ms", "….ts_ms"),
         ("source->*", "source.*"),
         ("list_filter(tags, tag -> tag = 'x')", "lambda x:"),
+        ("REGEXP_EXTRACT('t.', path)", "REGEXP_EXTRACT(text, 't.')"),
+        ("regexp_extract_all('(t).', c.path, 1)", "second argument"),
     ]
     check_each(rows, refused)
     rows = [
@@ -55,6 +63,7 @@ def test_an_arrow_to_a_field_is_refused(store: kafkalite.Store, is_declared: boo
         ("source->lower(path)", "1000"),
         ("json_extract(source, path)", "1000"),
         ("'a->b'", "a->b"),
+        ("regexp_extract(path, 't.') || regexp_extract('ab', 'b') || regexp_extract(('ts_ms'), path)", "tsbts_ms"),
     ]
     check_each(rows, works)
 
@@ -82,6 +91,8 @@ def test_an_error_names_our_spelling(store: kafkalite.Store) -> None:
         ("SELECT unix_timestamp(n) FROM empty", "epoch_ms"),
     ]
     check_each(rows, check)
+    builtin = {name for (name,) in store.sql("SELECT function_name FROM duckdb_functions()")}
+    assert not builtin & set(SPELLINGS), "these would cause no error"
     store.topic("own", value=kafkalite.JSON).append({"rowtime": 7})
     assert next(store.sql("SELECT ROWTIME FROM own EMIT CHANGES")) == (7,)
 
@@ -126,6 +137,7 @@ BY_OFFSET = """
 """
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "first", "second"),
     [

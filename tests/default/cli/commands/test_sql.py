@@ -124,6 +124,16 @@ def test_output_and_copy_export_the_result(run: Run, shop: Path, tmp_path: Path)
             assert found == [("tea", 1500), ("pot, red", None)]
 
 
+def test_the_export_of_a_whole_topic_keeps_its_tombstones(run: Run, shop: Path, tmp_path: Path) -> None:
+    with kafkalite.connect(shop) as store:
+        store.topic("orders").append(None, key=b"gone")
+    script = f"COPY orders TO '{tmp_path}/topic.csv'; COPY (FROM orders) TO '{tmp_path}/query.csv';"
+    assert run("sql", shop, input=script).exit_code == 0
+    *rows, tombstone = (tmp_path / "topic.csv").read_text().splitlines()
+    assert rows == (tmp_path / "query.csv").read_text().splitlines()
+    assert ",gone," in tombstone
+
+
 def test_an_invalid_export_writes_nothing(
     run: Run, shop: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
