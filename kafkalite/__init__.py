@@ -26,7 +26,14 @@ from kafkalite.api.query_result import QueryResult, Row
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.api.writing.delivery import Delivery
-from kafkalite.errors import KafkaliteError, KafkaTimeoutError, OffsetConflictError, OutcomeUnknownError, StoreFullError
+from kafkalite.errors import (
+    KafkaliteError,
+    KafkaTimeoutError,
+    OffsetConflictError,
+    OutcomeUnknownError,
+    QueryError,
+    StoreFullError,
+)
 from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
 from kafkalite.model import (
     Acl,
@@ -81,6 +88,7 @@ __all__ = [
     "OffsetConflictError",
     "OffsetRanges",
     "OutcomeUnknownError",
+    "QueryError",
     "Producer",
     "QueryResult",
     "Record",

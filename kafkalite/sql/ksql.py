@@ -60,7 +60,7 @@ SPELLINGS: Final = {
         "from_unixtime": "epoch_ms(milliseconds)",
         "format_timestamp format_date timestamptostring datetostring": "strftime(x, '%Y-%m-%d %H:%M:%S')",
         "parse_timestamp parse_date stringtotimestamp stringtodate": "strptime(x, '%Y-%m-%d %H:%M:%S')",
-        "timestampadd timestampsub dateadd datesub timeadd timesub": "x + INTERVAL 1 DAY, or x - INTERVAL 1 DAY",
+        "timestampadd timestampsub dateadd timeadd timesub": "x + INTERVAL 1 DAY, or x - INTERVAL 1 DAY",
         "convert_tz": "x AT TIME ZONE 'Europe/Oslo'",
         # WITH (…)
         "timestamp= timestamp_format=": "a stream that selects that column AS _timestamp",
@@ -74,7 +74,7 @@ SPELLINGS: Final = {
 }
 """What to use in place of ksqlDB's names. The name of an option ends in `=`."""
 MISSING_NAME: Final = re.compile(
-    r"""(?:[Cc]olumn(?: named)?|Function with name) "?(\w+|=>)"? (?:was not|not|does not|referenced|in the \w+ clause)"""
+    r"""(?:[Cc]olumn(?: named)?|Function with name) "?(\w+|=>)"? (?:was not|not|does not|referenced)"""
     r"""|does not have a column named "(\w+)\""""
 )
 """DuckDB's messages for an unknown column or function."""
