@@ -49,6 +49,12 @@ def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         yield hosts
 
 
+@pytest.fixture
+def served_store(open_store: OpenStore) -> kafkalite.Store:
+    """The store that the targets `served` and `plain` serve."""
+    return open_store(":memory:")
+
+
 @pytest.fixture(params=[case(name) for name in TARGETS])
 def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore) -> Iterator[str]:
     """What to connect to: there is nothing there yet."""
@@ -59,7 +65,7 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
         from tests.kit.plain_server import without_extensions  # as in `replicated`
 
         with without_extensions() if request.param == "plain" else contextlib.nullcontext():
-            served = open_store(":memory:")
+            served = request.getfixturevalue("served_store")
             server = kafkalite.serve(served, port=0, auto_create_topics_enable=False, super_users=SUPER_USERS)
         with server:
             yield f"kafka://{server.bootstrap}"

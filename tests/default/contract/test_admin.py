@@ -29,18 +29,19 @@ def log_in(url: str) -> kafkalite.Store:
     return stores[0]
 
 
-@over(**dict.fromkeys(("served", "plain"), "its first user is added on the file: see test_user_scram_credentials"))
+@over(plain="it takes Kafka's two requests for a user, and asks for a login after the first")
 def test_users_are_added_listed_and_deleted(
     store: kafkalite.Store, target: str, request: pytest.FixtureRequest
 ) -> None:
-    store.admin.add_user("admin", "secret")
     name = request.node.callspec.params["target"]
+    owner = request.getfixturevalue("served_store") if name == "served" else None  # no client may lock itself out
+    (owner or store).admin.add_user("admin", "secret")
     with log_in(target) if name in SERVERS else contextlib.nullcontext(store) as logged_in:
         logged_in.admin.add_user("bob", "other")
         assert logged_in.admin.users() == ["admin", "bob"]
         logged_in.admin.delete_user("bob")
         assert logged_in.admin.users() == ["admin"]
-        logged_in.admin.delete_user("admin")
+        (owner or logged_in).admin.delete_user("admin")
     if name == "replicated":  # a server that has had users asks for a login until it is restarted
         request.getfixturevalue("replicated").restart()
 

@@ -62,15 +62,6 @@ def test_an_anonymous_client_cannot_add_the_first_user(store: kafkalite.Store) -
         assert remote.admin.users() == []
 
 
-def test_a_remote_store_adds_and_deletes_other_users(server: kafkalite.Server) -> None:
-    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "root", "sasl.password": "x"}
-    with kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote:
-        remote.admin.add_user("bob", "other")
-        assert remote.admin.users() == ["bob", "root"]
-        remote.admin.delete_user("bob")
-        assert remote.admin.users() == ["root"]
-
-
 def test_a_user_cannot_delete_itself(store: kafkalite.Store, server: kafkalite.Server) -> None:
     client = connected(server, "root", "x")
     deletions = [admin.UserScramCredentialDeletion("root", mechanism) for mechanism in (SHA_256, SHA_512)]
