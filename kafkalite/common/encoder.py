@@ -28,7 +28,6 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORD
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, serialize_column
-from kafkalite.formats.serde.base import brief
 from kafkalite.model import Headers
 from kafkalite.scalars import plain
 from kafkalite.system import clock
@@ -87,12 +86,10 @@ def check_timestamp(timestamp_ms: Any) -> int:
 
 
 def checked_column(column: Iterable[V]) -> Iterable[V]:
-    """Raise `ConfigError` for what can be iterated over, but does not yield one item for each record."""
+    """Raise `ConfigError` for a table. Iterating over one yields its columns or their names, not its rows."""
     kind = type(column)
     if kind is not list and (hasattr(kind, "columns") or hasattr(kind, "read_next_batch")):
         raise ConfigError(f"a {kind.__name__} is a table: use topic.append_table(table), which keeps its columns")
-    if kind is not list and isinstance(column, str | bytes) and column:
-        raise ConfigError(f"{brief(column)} is a single {kind.__name__}: pass a list with one item for each record")
     return column
 
 

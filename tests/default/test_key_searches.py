@@ -91,7 +91,7 @@ def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
             key = {"keytype": "SCHEMA", "subject": "other-key", "version": 1, "magic": 1}
             local.topic("_schemas").append(json.dumps(entry).encode(), key=json.dumps(key).encode())
         twins(local, keys)
-        assert len(same_rows(local, condition, **types)) == (4 if SEVEN in keys else 8)
+        assert len(same_rows(local, condition, **types)) == (4 if SEVEN in keys else 7)  # one is a tombstone
         assert types or len(searched(local, "indexed", Selection(key="a"))) == 8
         for name in ("indexed", "scanned"):
             local.delete_topic(name)

@@ -145,15 +145,21 @@ def test_a_result_is_a_table(store: kafkalite.Store) -> None:
     assert list(store.sql("SELECT n FROM t")) == [(6,)]
 
 
-@pytest.mark.parametrize("given", [pa.table({"a": [1]}), pa.table({"a": [1]}).to_reader(), "a"], ids=type)
-def test_what_is_not_a_list_of_records_is_refused(store: kafkalite.Store, given: Any) -> None:
+@pytest.mark.parametrize(
+    "given",
+    [
+        pa.table({"a": [1]}),
+        pa.table({"a": [1]}).to_reader(),
+    ],
+    ids=type,
+)
+def test_a_table_is_not_a_list_of_records(store: kafkalite.Store, given: Any) -> None:
     topic = store.topic("t", key=str, value=kafkalite.JSON)
-    advice = "one item for each record" if isinstance(given, str) else "append_table"
     with store.producer() as producer, store.transaction() as transaction:
         for send in (topic.append_many, partial(producer.send_many, topic), partial(transaction.send_many, topic)):
-            with pytest.raises(ConfigError, match=advice):
+            with pytest.raises(ConfigError, match="append_table"):
                 send(given)
-            with pytest.raises(ConfigError, match=advice):
+            with pytest.raises(ConfigError, match="append_table"):
                 send([1], keys=given)
     assert values(store) == []
 
