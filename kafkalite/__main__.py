@@ -5,22 +5,18 @@ The library does not need click and rich; the extra `cli` installs them.
 
 import sys
 
-from kafkalite.errors import missing_extra
+from kafkalite.errors import UnsupportedError
+from kafkalite.extras import Extra
 from kafkalite.system import streams
-
-CLI_PACKAGES = {"click", "rich_click", "rich"}
 
 
 def main() -> None:
-    """Run the command line. Exits 2 if the extra `cli` is not installed, 130 on Ctrl-C."""
+    """Run the command line. Exits 2 if the extra `cli` is missing or too old, 130 on Ctrl-C."""
     try:
-        from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)
-    except ModuleNotFoundError as error:
-        package = (error.name or "").partition(".")[0]
-        if package not in CLI_PACKAGES:
-            raise
-        message = missing_extra("the command line", "cli", error)
-        sys.stderr.write(f"kafkalite: {message}\n")
+        with Extra("the command line", "cli", "click", "rich-click", "rich"):
+            from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)
+    except UnsupportedError as error:
+        sys.stderr.write(f"kafkalite: {error}\n")
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)

@@ -17,14 +17,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from kafkalite import GroupInfo, Store
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 
-try:
+with Extra("kafkalite.metrics", "metrics", error=ModuleNotFoundError):
     from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
     from prometheus_client.registry import Collector
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra("kafkalite.metrics", "metrics", error), name=error.name) from error
 
 __all__ = ["StoreCollector"]
 

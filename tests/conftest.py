@@ -40,6 +40,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ClosedError
 from kafkalite.formats.records import runs
+from kafkalite.log import end_repeated
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
@@ -287,6 +288,11 @@ def _no_hook_is_left() -> Iterator[None]:
     yield
     assert disk.on_step is None
     assert disk.on_read_step is None
+
+
+@pytest.fixture(autouse=True)
+def _no_message_was_logged_before() -> None:
+    end_repeated()
 
 
 OpenStore = Callable[..., kafkalite.Store]

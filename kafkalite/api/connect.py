@@ -5,7 +5,7 @@ from typing import Final, Unpack
 
 from kafkalite.api.store import Store, given_store_settings
 from kafkalite.config import ConfigMapping, StoreSettings, resolved
-from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.extras import Extra
 from kafkalite.local.backend import open_local
 from kafkalite.model import Durability
 
@@ -59,10 +59,8 @@ def connect(
         UnsupportedError: The `kafka` extra is missing, or store settings were passed for Apache Kafka.
     """
     if isinstance(target, str) and target.startswith(URL_SCHEME):
-        try:
+        with Extra("connecting to kafka://", "kafka"):
             from kafkalite.remote.backend import open_remote  # noqa: PLC0415  (needs an extra)
-        except ModuleNotFoundError as error:
-            raise UnsupportedError(missing_extra("connecting to kafka://", "kafka", error)) from error
         wanted = given_store_settings(durability, settings, None)
         return Store(open_remote(target, resolved("cluster", {}, config), wanted), read_only=read_only)
     wanted = given_store_settings(durability, settings, config)

@@ -57,7 +57,7 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import Record, TopicPartition
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -137,6 +137,7 @@ class ConsumerGroup(Generic[K, V]):
         self._in_doubt: Mapping[Any, int] | None = None
         """While the member has to rewind: the offsets that its last commit may have stored."""
         self._rewind_seconds = REWIND_SECONDS
+        self._rewinding = Outage("rewinding a member of a consumer group")
         self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
 
@@ -407,7 +408,7 @@ class ConsumerGroup(Generic[K, V]):
             self._requester = ANY_REQUESTER
             fix = "" if self.settings["dead_letter"] else f". To avoid this error, pass {CHOICES}"
             raise DeserializationError(f"{text}; reading continues with the next record{fix}", error.record) from error
-        log().warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
+        rarely.warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
         self._settle(confirms=True)
 
     def _send_dead_letter(self, partition: Hashable, fetched: Fetched, why: str, tries: int) -> None:
@@ -709,10 +710,10 @@ class ConsumerGroup(Generic[K, V]):
             try:
                 self._rewind(self._rewind_seconds)
             except KafkaTimeoutError as error:
-                if self._rewind_seconds == REWIND_SECONDS:
-                    log().warning("%s", str(error))
+                self._rewinding.fail(error)
                 self._rewind_seconds = min(2 * self._rewind_seconds, MAX_REWIND_SECONDS)
             else:
+                self._rewinding.end()
                 return True
             if deadline.passed():
                 break

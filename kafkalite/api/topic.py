@@ -29,9 +29,8 @@ from kafkalite.errors import (
     NotScheduledError,
     OffsetOutOfRangeError,
     TopicSettingsError,
-    UnsupportedError,
-    missing_extra,
 )
+from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
 from kafkalite.system import lifecycle
@@ -569,10 +568,8 @@ class Topic(Generic[K, V]):
             ConfigError: A position is invalid.
             UnsupportedError: The `sql` extra is missing.
         """
-        try:
+        with Extra("to_arrow()", "sql", "pyarrow"):
             from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
-        except ModuleNotFoundError as error:
-            raise UnsupportedError(missing_extra("to_arrow()", "sql", error)) from error
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
     def tail(self, n: int = 10, *, key: K | None = None) -> Iterator[Record[K, V]]:

@@ -15,15 +15,14 @@ from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 from kafkalite.config import GIB, MIB
-from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError, missing_extra
+from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError
+from kafkalite.extras import Extra
 from kafkalite.system import disk
 
-try:
+with Extra("Continuous backup", "backup", error=ModuleNotFoundError):
     import obstore
     from obstore import exceptions
     from obstore.store import LocalStore, from_url
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra("Continuous backup", "backup", error), name=error.name) from error
 
 T = TypeVar("T")
 

@@ -33,7 +33,7 @@ from kafkalite.errors import (
     StoreBusyError,
 )
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import log
+from kafkalite.log import log, rarely
 from kafkalite.storage.copy import shipping
 from kafkalite.storage.copy.shipping import JournalSpan
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -231,7 +231,7 @@ class Shipper:
         )
 
     def _restart(self, reason: str) -> None:
-        log().warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
+        rarely.warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
         self._generation = self._snapshot = None
 
     def _write_upload_state(self) -> None:
@@ -278,7 +278,7 @@ class Shipper:
         total = head.total_bytes + sum(len(data) for _, data in pieces)
         time_ms = max(entry.time_ms, head.time_ms + 1)
         if time_ms > entry.time_ms + CLOCK_TOLERANCE_MS:
-            log().warning(
+            rarely.warning(
                 "the clock is %d s behind the last object of %s", (time_ms - entry.time_ms) // 1000, self._bucket.url
             )
             archive.write(self._bucket, entry._replace(name=name_of(CLOCK, entry.number), began_ms=head.time_ms))
@@ -390,7 +390,7 @@ class Shipper:
         try:
             yield
         except (BackupError, AuthenticationError) as error:
-            log().warning("the backup could not %s, and will try again later: %s", what, str(error))
+            rarely.warning("the backup could not %s, and will try again later: %s", what, str(error))
 
     def _expire(self) -> None:
         """Delete some objects that no point in time within the retention needs."""

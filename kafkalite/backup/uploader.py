@@ -70,6 +70,7 @@ class Uploader:
         self._engine = engine_of(store, "A continuous backup")
         check_writable(store)
         self._bucket = Bucket(url)
+        self._outage = Outage(f"the backup {self._bucket.url}")
         self._interval = interval
         policy = Policy(interval, retention, snapshot_interval, int(max_retained_bytes))
         self._shipper = Shipper(self._engine, self._bucket, policy)
@@ -244,7 +245,7 @@ class Uploader:
                 self._pause(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
                 continue
             if self._failures and not self._engine.is_following:
-                log().info("the backup %s works again", self._bucket.url)
+                self._outage.end()
                 self._failures = 0
             if is_done:
                 last_rounds -= is_last
@@ -252,13 +253,13 @@ class Uploader:
                 self._pause(pause.left())
 
     def _report(self, error: Exception) -> None:
-        """Log the 1st, 2nd, 4th … failure in a row, and the last one."""
         self._failures += 1
         if self._error is not None:
             log().critical("the backup has stopped: %s", str(error))  # see `system.health`
-        elif self._failures.bit_count() == 1 or self._stopping.is_set():
-            is_bug = not isinstance(error, KafkaliteError | OSError)
-            log().warning("the backup is behind (failure %d): %s", self._failures, str(error), exc_info=is_bug)
+        elif self._stopping.is_set():
+            log().warning("the backup %s lacks the last commits: %s", self._bucket.url, str(error))
+        else:
+            self._outage.fail(error)
 
 
 def _check(name: str, value: object, low: float, high: float) -> None:

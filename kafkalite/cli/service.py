@@ -17,7 +17,8 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.configuration import FILE_OPTION, SECTIONS, Configuration
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
+from kafkalite.log import end_repeated
 from kafkalite.system import health, log_lines
 
 if TYPE_CHECKING:
@@ -104,6 +105,7 @@ def showing_log(screen: Console, level: str = "INFO") -> Iterator[None]:
     try:
         yield
     finally:
+        end_repeated()
         warnings.showwarning = shown
         root.setLevel(before)
         root.removeHandler(handler)
@@ -127,11 +129,9 @@ def monitoring(
     if port is None:
         yield
         return
-    try:
+    with Extra("--http-port", "metrics", error=CommandFailedError):
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
         from kafkalite.server.http.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("--http-port", "metrics", error)) from error
     try:
         server = MonitoringPort((host, port), tls, state, StoreCollector, super_users_of(settings))
     except OSError as error:

@@ -1,6 +1,5 @@
 """Samples the store in a thread, for the lists of topics and groups, the rates, and the history of the charts."""
 
-import logging
 import math
 import threading
 from collections import deque
@@ -11,6 +10,7 @@ from typing import Any, Final, NamedTuple, Self
 import kafkalite
 from kafkalite.console.activity import Sample, Sampler, compare
 from kafkalite.console.listing import Row
+from kafkalite.log import Outage
 
 INTERVAL_SECONDS: Final = 2.0
 """The time between two samples. A slow sample, as on a large cluster, is followed by a longer pause."""
@@ -119,6 +119,7 @@ class Live:
     def _run(self) -> None:
         sampler = Sampler(self._store)
         durations: deque[float] = deque(maxlen=2)  # the shorter one counts, since an outage makes a single one long
+        outage = Outage("reading the store's metrics", "kafkalite.console")
         while not self._is_stopping:
             started, requested = monotonic(), self._requested
             self._overdue_at = started + STALL_SECONDS + 2 * min(durations, default=math.inf)
@@ -126,11 +127,10 @@ class Live:
                 self._add(sampler.sample(started))
                 self._error = None
                 durations.append(monotonic() - started)
-            except (kafkalite.KafkaliteError, OSError) as error:  # a cluster may become reachable again
-                self._error = str(error)
-            except Exception as error:  # a bug, which must not freeze every open page
-                logging.getLogger("kafkalite.console").exception("reading the store's metrics failed")
-                self._error = repr(error)
+                outage.end()
+            except Exception as error:  # noqa: BLE001  (neither an outage nor a bug may freeze every open page)
+                outage.fail(error)
+                self._error = str(error) if isinstance(error, kafkalite.KafkaliteError | OSError) else repr(error)
             pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
             if self._error is None and len(durations) > 1:
                 pause = max(pause, min(durations) / MAX_DUTY_CYCLE)

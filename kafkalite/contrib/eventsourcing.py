@@ -27,14 +27,13 @@ from uuid import UUID
 
 import kafkalite
 from kafkalite import Record, Store, Transaction
-from kafkalite.errors import KafkaliteError, OffsetConflictError, UsageError, missing_extra
+from kafkalite.errors import KafkaliteError, OffsetConflictError, UsageError
+from kafkalite.extras import Extra
 
-try:
+with Extra(__name__, "eventsourcing", error=ModuleNotFoundError):
     from eventsourcing import persistence
     from eventsourcing.persistence import IntegrityError, Notification, StoredEvent, Tracking
     from eventsourcing.utils import Environment, EnvType, resolve_topic, strtobool
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra(__name__, "eventsourcing", error), name=error.name) from error
 
 __all__ = ["AggregateRecorder", "ApplicationRecorder", "Factory", "ProcessRecorder", "TrackingRecorder"]
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, TypeVar
 import msgspec
 
 from kafkalite.errors import DeserializationError
-from kafkalite.log import log
+from kafkalite.log import rarely
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ def entry(topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> 
     try:
         return None if value is None else msgspec.json.decode(value, type=kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        log().warning(
+        rarely.warning(
             "the record with key %.200r in topic %r is malformed, and is ignored: %.200s", key, topic, str(error)
         )
         return None

@@ -6,7 +6,7 @@
 
 One transaction in the target commits the copied records together with the progress of their partitions, which is stored
 in the target's topic `kafkalite-mirror`. A mirror that was killed reads its progress and resumes. The transactional id
-identifies the source, so a second mirror with the same source and target fences the first.
+identifies the source and the mirror's name, so a second mirror with the same source, name and target fences the first.
 """
 
 from kafkalite.mirror.mirror import Mirror, Status

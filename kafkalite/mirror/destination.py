@@ -1,20 +1,21 @@
-"""Appends every record of a source topic to its copy, regardless of the copy's settings.
+"""Appends the records of a source topic to its copy.
 
 A source may hold records that its own settings would reject today: they were compressed, a limit was lowered, the topic
 became compacted, or a Kafka client sent them without a timestamp. A local store accepts them without validation. A
-broker validates them itself, so its copy gets a higher `max_message_bytes` and `message_timestamp_after_max_ms`,
-and is not compacted while it receives records without a key.
+broker validates them itself, so its copy needs a higher `max_message_bytes` and `message_timestamp_after_max_ms`,
+and no compaction while it receives records without a key. The mirror makes these changes only while it first fills a
+copy that it has created, or on request.
 """
 
-import logging
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from typing import Any, Final
 
 from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
+from kafkalite.log import RepeatedLog
 
-log: Final = logging.getLogger("kafkalite.mirror")
+rarely: Final = RepeatedLog("kafkalite.mirror")
 
 RECORD_BYTES: Final = 160
 HEADER_BYTES: Final = 16
@@ -28,6 +29,11 @@ UNCOMPACTED: Final[dict[str, Any]] = {"cleanup_policy": "delete", "retention_ms"
 def is_cluster(store: Store) -> bool:
     """Return whether a store is accessed through `kafka://`."""
     return store.location.startswith("kafka://")
+
+
+def settings_text(settings: Mapping[str, Any]) -> str:
+    """Return settings as text for a message."""
+    return ", ".join(f"{name}={value}" for name, value in settings.items())
 
 
 class PartitionRecords:
@@ -56,7 +62,6 @@ class Destination:
     def __init__(self, store: Store, topic: Topic[bytes, bytes | None]) -> None:
         self.topic = topic
         self.is_cluster = is_cluster(store)
-        self._has_warned = False
         self.settings = topic.settings
         """The topic's settings as of the last `alter` or `refresh`. On a cluster, reading them takes a round trip."""
 
@@ -65,22 +70,23 @@ class Destination:
         self.settings = self.topic.settings
 
     def alter(self, **settings: Any) -> None:
-        """Change settings of the topic."""
+        """Change settings of the topic, and log that."""
         self.topic.alter(**settings)
+        rarely.warning("changed topic %r of the target: %s", self.topic.name, settings_text(settings))
         self.settings = {**self.settings, **settings}
 
-    def admit(self, part: PartitionRecords) -> bool:
-        """Change a cluster's topic settings so that it accepts these records. Return whether to restore them."""
+    def needed_for(self, part: PartitionRecords) -> dict[str, Any]:
+        """Return the settings without which a cluster may reject these records."""
+        needed: dict[str, Any] = {}
         if not self.is_cluster:
-            return False
+            return needed
         if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > self.settings["max_message_bytes"]:
-            self.alter(max_message_bytes=largest)
+            needed["max_message_bytes"] = largest
         if max(part.timestamps_ms) - time.time() * 1000 > self.settings["message_timestamp_after_max_ms"] / 2:
-            self.alter(message_timestamp_after_max_ms=2**63 - 1)  # early, because the broker's clock may differ
+            needed["message_timestamp_after_max_ms"] = 2**63 - 1  # early, because the broker's clock may differ
         if "compact" in self.settings["cleanup_policy"] and None in part.keys:
-            self.alter(**UNCOMPACTED)
-            return True
-        return False
+            needed |= UNCOMPACTED
+        return needed
 
     def send(self, transaction: Transaction, partition: int, part: PartitionRecords) -> list[Delivery[OffsetRanges]]:
         """Add records to a transaction."""
@@ -97,9 +103,7 @@ class Destination:
         """Return the nearest timestamps that can be sent. librdkafka replaces 0 with the current time."""
         if not self.is_cluster or (0 not in timestamps_ms and max(timestamps_ms) <= MAX_CLUSTER_TIMESTAMP):
             return timestamps_ms
-        if not self._has_warned:
-            log.warning("topic %r: the timestamp 0 is copied as 1, and timestamps above 2^61 as 2^61", self.topic.name)
-            self._has_warned = True
+        rarely.warning("topic %r: the timestamp 0 is copied as 1, and timestamps above 2^61 as 2^61", self.topic.name)
         return [min(timestamp or 1, MAX_CLUSTER_TIMESTAMP) for timestamp in timestamps_ms]
 
 

@@ -2,14 +2,15 @@
 
 A group that has members in the target is skipped. Any other group gets the offset that corresponds to its offset in the
 source. That offset only moves forward, unless the mirror itself committed the current one: members may have consumed in
-the meantime. Share groups are not mirrored, because their state is more than an offset.
+the meantime. Share groups are not mirrored, because their state is more than an offset. Neither are the offsets in
+a merged topic: a group would skip the records of the other sources.
 """
 
 from collections.abc import Iterable, Mapping
 
 from kafkalite import GroupInfo, Store, TopicPartition
 from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError
-from kafkalite.mirror.mirrored_topic import MirroredTopic
+from kafkalite.mirror.mirrored_topic import MirroredTopic, log
 
 Committed = dict[str, dict[TopicPartition, int]]
 """The next offset of each partition, by group."""
@@ -25,20 +26,28 @@ class GroupOffsetSync:
         """The source offsets that need no further work."""
         self._written: Committed = {}
         """The target offsets that this mirror committed."""
+        self._merged: set[str] = set()
+        """The topics whose offsets are not mirrored."""
 
     def committed(self) -> Committed:
         """Return the offsets that groups have committed in the source."""
         return _committed(self._source.admin.groups())
 
-    def sync(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
-        """Commit the translated offsets in the target."""
-        changed = {
+    def changed(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> Committed:
+        """Return the offsets that need to be translated."""
+        return {
             group_id: updates
             for group_id, offsets in committed.items()
             if (updates := self._changed(group_id, offsets, topics))
         }
-        if not changed:
-            return
+
+    def sync(self, changed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
+        """Commit the translated offsets in the target."""
+        for name in {one.topic for offsets in changed.values() for one in offsets if topics[one.topic].is_merged}:
+            self._merged.add(name)
+            log.warning(
+                "group offsets of topic %r are not mirrored: its copy has other sources or fewer partitions", name
+            )
         groups = self._target.admin.groups()
         in_target = _committed(groups)
         active = {group.group_id for group in groups if group.members}
@@ -55,6 +64,7 @@ class GroupOffsetSync:
             for topic_partition, offset in offsets.items()
             if synced.get(topic_partition) != offset
             and topic_partition.topic in topics
+            and topic_partition.topic not in self._merged
             and topic_partition.partition < len(topics[topic_partition.topic].partitions)
         }
 
@@ -68,16 +78,16 @@ class GroupOffsetSync:
         written = self._written.setdefault(group_id, {})
         updates, synced = {}, {}
         for topic_partition, offset in offsets.items():
-            translated, is_final = topics[topic_partition.topic].offset_in_copy(topic_partition.partition, offset)
+            topic = topics[topic_partition.topic]
+            if topic.is_merged:
+                continue
+            translated, is_final = topic.offset_in_copy(topic_partition.partition, offset)
             if is_final:
                 synced[topic_partition] = offset
-            current = in_target.get(topic_partition)
-            if (
-                current is None
-                or current < translated
-                or (current > translated and current == written.get(topic_partition))
-            ):
-                updates[topic_partition] = translated
+            in_copy = TopicPartition(topic.route.copy, topic_partition.partition)
+            current = in_target.get(in_copy)
+            if current is None or current < translated or (current > translated and current == written.get(in_copy)):
+                updates[in_copy] = translated
         if updates:
             try:
                 self._target.admin.alter_offsets(group_id, updates)

@@ -6,29 +6,44 @@ transient error, such as a full disk or an unreachable broker, the mirror closes
 
 import logging
 import os
+import re
 import threading
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from fnmatch import fnmatchcase
+from functools import partial
 from itertools import accumulate
 from time import monotonic
 from typing import Final, Literal, NamedTuple
 
-from kafkalite import KafkaliteError, OutcomeUnknownError, Store, TopicPartition, Transaction, connect
+from kafkalite import KafkaliteError, OutcomeUnknownError, Store, Transaction, connect
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
+    KafkaTimeoutError,
     ProducerFencedError,
     StoreGoneError,
     StoreNotFoundError,
     TopicSettingsError,
     UnknownTopicError,
 )
-from kafkalite.mirror.destination import PartitionRecords, is_cluster, sizes_of
-from kafkalite.mirror.group_offsets import GroupOffsetSync
+from kafkalite.log import Outage
+from kafkalite.mirror.destination import UNCOMPACTED, PartitionRecords, is_cluster, settings_text, sizes_of
+from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
 from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
-from kafkalite.mirror.progress import TOPIC, checksum, key_of, read_progress, read_settled
+from kafkalite.mirror.progress import (
+    SETTLE_SECONDS,
+    TOPIC,
+    Route,
+    StoredProgress,
+    checksum,
+    rarely,
+    read_progress,
+    read_settled,
+    wait_until_visible,
+)
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -65,20 +80,64 @@ class Status(NamedTuple):
     lag: int
 
 
+class MirrorPlan(NamedTuple):
+    """Which topics are copied, where to, and how. See `Mirror`."""
+
+    topics: tuple[str, ...]
+    exclude: tuple[str, ...]
+    rename: Mapping[str, str]
+    prefix: str
+    name: str
+    syncs_settings: bool
+
+    def check(self) -> None:
+        """Raise `ConfigError` for an invalid argument."""
+        texts = [("name", self.name, 0, 100), ("prefix", self.prefix, 0, 248)]
+        for what, text, least, most in texts + [("rename", copy, 1, 249) for copy in self.rename.values()]:
+            if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{least},{most}}}", text):
+                raise ConfigError(f"{text!r} is not valid for {what}: use {least} to {most} of a-z A-Z 0-9 . _ -")
+        for topic in self.rename:
+            if not isinstance(topic, str) or not self.selects(topic):
+                raise ConfigError(f"topic {topic!r} is renamed, but is not copied: select it, or do not rename it")
+
+    def selects(self, topic: str) -> bool:
+        """Return whether a topic of the source is copied."""
+        matches = partial(fnmatchcase, topic)
+        return any(map(matches, self.topics)) and not any(map(matches, self.exclude))
+
+    def route(self, topic: str, source_id: str) -> Route:
+        """Return where a topic is copied to. Raises `ConfigError`."""
+        if (copy := self.rename.get(topic, self.prefix + topic)) == TOPIC:
+            raise ConfigError(f"topic {topic!r} cannot be copied to {TOPIC!r}, which has the progress: rename it")
+        return Route(copy, topic, self.name, source_id)
+
+
 class Mirror:
     """Copies topics and their group offsets from one store to another, while both are in use.
 
     Records are copied exactly once. The progress is stored in the target, so a new mirror resumes where the last one
     stopped. Neither store is opened until `run` is called.
 
+    Several sources can write into one topic of the target, each in its own order. Such a topic gets no group offsets,
+    and must not be compacted. The same applies to a copy with fewer partitions than its source.
+
     Args:
         source: The path or URL to copy from, as for `kafkalite.connect`.
         target: The path or URL to copy to. A missing store is created with the source's permissions.
         topics: The names or shell patterns of the topics to copy.
         exclude: The names or shell patterns of topics to skip.
+        rename: The names of copies, by the name of the source's topic. A copy under a new name starts over.
+        prefix: Text to put before the names of the copies that are not in `rename`.
+        name: Identifies this mirror among those of the same source, in up to 100 of the characters
+            `a-z A-Z 0-9 . _ -`. Clones of one store need different names. Do not change it later.
+        sync_settings: Whether existing copies follow the source's settings and partition count. Otherwise a copy gets
+            them only when the mirror creates it.
         source_config: The `config=` for connecting to the source, such as TLS and SASL settings.
         target_config: The same for the target.
         progress: Called with a `Status` after each commit and each poll, in the thread that calls `run`.
+
+    Raises:
+        ConfigError: `rename`, `prefix` or `name` is not valid.
     """
 
     def __init__(
@@ -88,6 +147,10 @@ class Mirror:
         topics: Iterable[str] = ("*",),
         *,
         exclude: Iterable[str] = (),
+        rename: Mapping[str, str] | None = None,
+        prefix: str = "",
+        name: str = "",
+        sync_settings: bool = False,
         source_config: Config | None = None,
         target_config: Config | None = None,
         progress: Callable[[Status], object] = lambda _: None,
@@ -95,10 +158,12 @@ class Mirror:
         self._source = source
         self._target = target
         self._configs = source_config, target_config
-        self._patterns = tuple(topics), (*exclude, TOPIC)
+        self._plan = MirrorPlan(tuple(topics), (*exclude, TOPIC), dict(rename or {}), prefix, name, sync_settings)
+        self._plan.check()
         self._progress = progress
         self._stop = threading.Event()
         self._status = Status(0, 0)
+        self._outage = Outage("mirroring", log.name)
 
     def stop(self) -> None:
         """Make `run` return after the current commit. Safe to call from any thread or from a signal handler."""
@@ -116,9 +181,11 @@ class Mirror:
 
         Raises:
             ConfigError: The source and the target are the same store.
-            TopicSettingsError: The target's topic has records from elsewhere, or is mirrored back into the source.
-            OffsetConflictError: A topic was re-created, repartitioned or restored, so its copy cannot be resumed.
-            ProducerFencedError: Another mirror with the same source and target has started.
+            TopicSettingsError: The target's topic has records that no mirror copied, is mirrored back into the source,
+                rejects a record, or is compacted and has several sources.
+            OffsetConflictError: A topic was re-created, repartitioned or restored, so its copy cannot be resumed. Or
+                the source is a clone of another source, and needs a `name`.
+            ProducerFencedError: Another mirror with the same source, target and name has started.
             KafkaliteError: Opening a store or appending failed.
         """
         has_started = False
@@ -134,7 +201,7 @@ class Mirror:
                     except StoreNotFoundError:
                         target = stack.enter_context(connect(self._target, config=target_config))
                         target.admin.copy_permissions(source)
-                    session = MirrorSession(source, target, self._is_selected, self._report)
+                    session = MirrorSession(source, target, self._plan, self._report)
                     has_started = True
                     session.run(self._stop, until)
                 break
@@ -142,7 +209,8 @@ class Mirror:
                 if late_claims and monotonic() - late_claims.pop() < LATE_CLAIM_SECONDS:
                     continue  # it may have fenced itself
                 raise ProducerFencedError(
-                    f"another mirror of {self._source} to {self._target} has started, and has taken over from this one"
+                    f"another mirror of {self._source} to {self._target} has started, and has taken over from this "
+                    "one. If the sources are clones of one store, give each mirror its own name= (--name)"
                 ) from error
             except KafkaliteError as error:
                 is_transient = error.retriable or (has_started and isinstance(error, MISSING_ERRORS))
@@ -150,15 +218,12 @@ class Mirror:
                     raise
                 if session is None and isinstance(error, OutcomeUnknownError):
                     late_claims.append(monotonic())
-                log.warning("%s. Trying again in %.0f s", error, RETRY_SECONDS)
+                self._outage.fail(error)
             self._stop.wait(RETRY_SECONDS)
         return self._status
 
-    def _is_selected(self, topic: str) -> bool:
-        topics, exclude = self._patterns
-        return any(fnmatchcase(topic, one) for one in topics) and not any(fnmatchcase(topic, one) for one in exclude)
-
     def _report(self, records: int, lag: int) -> None:
+        self._outage.end()
         self._status = Status(self._status.records + records, lag)
         self._progress(self._status)
 
@@ -166,22 +231,25 @@ class Mirror:
 class MirrorSession:
     """Two open stores and the topics that are copied between them. It cannot be used after an error."""
 
-    def __init__(
-        self, source: Store, target: Store, is_selected: Callable[[str], bool], report: Callable[[int, int], object]
-    ) -> None:
+    def __init__(self, source: Store, target: Store, plan: MirrorPlan, report: Callable[[int, int], object]) -> None:
         if source.admin.cluster_id == target.admin.cluster_id:
             raise ConfigError("the source and the target are the same store, or one is a backup of the other")
         self._source = source
         self._target = target
-        self._is_selected = is_selected
+        self._plan = plan
         self._report = report
-        identity = f"kafkalite-mirror-{source.admin.cluster_id}"
+        self._check_not_a_clone()
+        for name in plan.rename.keys() - source.topics():
+            log.warning("topic %r is to be renamed, but does not exist in the source yet", name)
+        identity = f"kafkalite-mirror-{source.admin.cluster_id}{plan.name and '.'}{plan.name}"
         self._producer = target.producer(transactional_id=identity, compression_type="zstd")
         # From now on an earlier mirror cannot commit, so its progress can be read.
         self._progress_topic = target.topic(TOPIC, cleanup_policy="compact")
         self._topics: dict[str, MirroredTopic] = {}
         self._malformed: dict[str, CorruptRecordError] = {}
         """The topics that are not copied, because their progress cannot be read."""
+        self._known: StoredProgress | None = None
+        """The last read of the progress topic."""
         self._groups = GroupOffsetSync(source, target)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
@@ -203,8 +271,10 @@ class MirrorSession:
                 committed = self._groups.committed()  # before the records that these groups have read are copied
                 groups_due = now + GROUP_SECONDS
             is_idle = not self._copy(stop)
-            if committed is not None:
-                self._groups.sync(committed, self._topics)
+            for topic in self._topics.values():
+                topic.finish_creation()
+            if committed and (changed := self._groups.changed(committed, self._topics)):
+                self._sync_groups(changed, stop, SETTLE_SECONDS if until else GROUP_SECONDS)
             self._report(0, self._lag())
             if until == "end" and self._malformed:
                 raise next(iter(self._malformed.values()))
@@ -213,41 +283,93 @@ class MirrorSession:
             if is_idle:
                 stop.wait(max(POLL_SECONDS, IDLE_FACTOR * (monotonic() - now)))
 
-    def _sync_topics(self, stop: threading.Event) -> None:
-        """Start copying new topics, and synchronize the settings of the others."""
-        names = [name for name in self._source.topics() if self._is_selected(name)]
-        new = [name for name in names if name not in self._topics and name not in self._malformed]
-        for name in self._topics.keys() & set(names):
-            self._topics[name].sync_settings()
-        if new:
-            self._check_no_loop(new)
-            known = read_settled(self._target, self._progress_topic, self._producer, stop)
-            if known is None:
-                return
-            self._malformed |= {name: error for name, error in known.malformed.items() if name in new}
-            new = [name for name in new if name not in self._malformed]
-            added = [MirroredTopic.open_copy(self._source, self._target, name, known.progress) for name in new]
-            with self._producer.transaction() as transaction:
-                for topic in added:
-                    for number in range(len(topic.partitions)):
-                        self._send_progress(transaction, topic, number)
-            self._topics |= {topic.name: topic for topic in added}
+    def _routes(self) -> list[Route]:
+        source_id = self._source.admin.cluster_id
+        return [self._plan.route(name, source_id) for name in self._source.topics() if self._plan.selects(name)]
 
-    def _check_no_loop(self, names: Iterable[str]) -> None:
+    def _open(self, route: Route) -> MirroredTopic:
+        return MirroredTopic(self._source, self._target, route, syncs_settings=self._plan.syncs_settings)
+
+    def _check_not_a_clone(self) -> None:
+        """Raise `OffsetConflictError` before the claim would fence the mirror of another clone of the source."""
+        copies = self._target.topics()
+        if TOPIC in copies:
+            known = read_progress(self._target.topic(TOPIC, create=False))
+            for route in self._routes():
+                if route in known.progress and route.copy in copies:
+                    self._open(route).verify(known)
+
+    def _sync_topics(self, stop: threading.Event) -> None:
+        """Start copying new topics, and look for changes in the others."""
+        routes = [route for route in self._routes() if route.copy not in self._malformed]
+        if self._plan.syncs_settings:
+            self._find_other_sources()
+        for name in self._topics.keys() & {route.topic for route in routes}:
+            self._topics[name].sync()
+        if new := [route for route in routes if route.topic not in self._topics]:
+            self._check_no_loop({route.topic for route in new})
+            opened = [self._open(route) for route in new]
+            if known := read_settled(self._target, self._progress_topic, self._producer, stop):
+                self._malformed |= {one.copy: known.malformed[one.copy] for one in new if one.copy in known.malformed}
+                self._add([topic for topic in opened if topic.route.copy not in self._malformed], known)
+
+    def _add(self, added: list[MirroredTopic], known: StoredProgress) -> None:
+        """Resume topics, and commit their progress, which tells other mirrors about this source."""
+        copies = Counter(topic.route.copy for topic in added)
+        for topic in added:
+            topic.has_other_sources = copies[topic.route.copy] > 1
+            topic.resume(known)
+            topic.sync()
+            for old in known.progress if topic.route not in known.progress else ():
+                if old[1:] == topic.route[1:]:
+                    log.warning(
+                        "topic %r was copied to %r before: %r gets those records too",
+                        topic.name, old.copy, topic.route.copy,
+                    )  # fmt: skip
+        with self._producer.transaction() as transaction:
+            for topic in added:
+                for number in range(len(topic.partitions)):
+                    self._send_progress(transaction, topic, number)
+        self._topics |= {topic.name: topic for topic in added}
+        self._known = known
+        for topic in self._topics.values():
+            topic.find_other_sources(known)
+        self._find_other_sources()
+
+    def _find_other_sources(self) -> None:
+        """Read the progress that mirrors have written since the last call. Raises `TopicSettingsError`."""
+        if not all(topic.has_other_sources for topic in self._topics.values()):
+            self._known = read_progress(self._progress_topic, after=self._known)
+            for topic in self._topics.values():
+                topic.find_other_sources(self._known)
+                topic.check_merge()
+
+    def _sync_groups(self, changed: Committed, stop: threading.Event, seconds: float) -> None:
+        """Commit group offsets, once it is certain which copies have other sources."""
+        ends = self._progress_topic.end_offsets(isolation_level="read_uncommitted")
+        try:
+            if not wait_until_visible(self._target, self._progress_topic, ends, stop, seconds):
+                return
+        except KafkaTimeoutError as error:
+            rarely.warning("group offsets are not mirrored yet: %s", error)
+            return
+        self._find_other_sources()
+        self._groups.sync(changed, self._topics)
+
+    def _check_no_loop(self, names: set[str]) -> None:
         """Raise `TopicSettingsError` for a topic that is mirrored from the target into the source."""
         if TOPIC not in self._source.topics():
             return
-        for topic_partition, progress in read_progress(self._source.topic(TOPIC, create=False)).progress.items():
-            if topic_partition.topic in names and progress.source_id == self._target.admin.cluster_id:
+        for route in read_progress(self._source.topic(TOPIC, create=False)).progress:
+            if route.copy in names and route.source_id == self._target.admin.cluster_id:
                 raise TopicSettingsError(
-                    f"topic {topic_partition.topic!r} of the source is mirrored from the target, and would be copied "
+                    f"topic {route.copy!r} of the source is mirrored from the target, and would be copied "
                     "in a loop: exclude the topic, or mirror it into a new store"
                 )
 
     def _send_progress(self, transaction: Transaction, topic: MirroredTopic, partition: int) -> None:
         """Add the progress of a partition to a transaction."""
-        key = key_of(TopicPartition(topic.name, partition))
-        transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=key)
+        transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=topic.route.key(partition))
 
     def _copy(self, stop: threading.Event) -> int:
         """Copy the records that are visible now, and return their number."""
@@ -276,22 +398,43 @@ class MirrorSession:
         """Commit records together with the progress of their partitions."""
         if not commit.parts:
             return 0
-        altered = {topic for (topic, _), part in commit.parts.items() if topic.destination.admit(part)}
         sent = {}
-        with self._producer.transaction() as transaction:
+        with self._admitting(commit), self._producer.transaction() as transaction:
             for (topic, number), part in commit.parts.items():
-                sent[topic, number] = topic.destination.send(transaction, number, part)
+                to = topic.partitions[number].target_partition
+                sent[topic, number] = topic.destination.send(transaction, to, part)
                 self._send_progress(transaction, topic, number)
         for (topic, number), deliveries in sent.items():
             offsets = commit.parts[topic, number].offsets
-            ranges = [delivery.result()[number] for delivery in deliveries]
+            ranges = [delivery.result()[topic.partitions[number].target_partition] for delivery in deliveries]
             if ranges[-1].stop - ranges[0].start == len(offsets):  # otherwise another producer wrote too
                 topic.partitions[number].offsets.add(offsets, ranges[0].start)
-        for topic in altered:
-            topic.sync_settings()
         count = sum(len(part.offsets) for part in commit.parts.values())
         self._report(count, self._lag())
         return count
+
+    @contextmanager
+    def _admitting(self, commit: "MirrorCommit") -> Iterator[None]:
+        """Make a cluster accept a commit's records, or else explain why it may have rejected them."""
+        lacking = ""
+        with ExitStack() as restore:
+            for (topic, _), part in commit.parts.items():
+                destination = topic.destination
+                needed = destination.needed_for(part)
+                if needed and not topic.may_alter:
+                    lacking = f"Topic {topic.route.copy!r} of the target needs {settings_text(needed)}"
+                elif needed:
+                    if "cleanup_policy" in needed:
+                        restore.callback(destination.alter, **{one: destination.settings[one] for one in UNCOMPACTED})
+                    destination.alter(**needed)
+            try:
+                yield
+            except KafkaliteError as error:
+                if not lacking or error.retriable or isinstance(error, ProducerFencedError | MISSING_ERRORS):
+                    raise
+                raise TopicSettingsError(
+                    f"{error}. {lacking} for these records: alter it, or pass sync_settings (--sync-settings)"
+                ) from error
 
     def _lag(self) -> int:
         return sum(topic.lag() for topic in self._topics.values())

@@ -1,11 +1,15 @@
 """MirroredTopic: a topic, its copy, and the progress of each partition.
 
-`MirroredTopic.open_copy` creates the copy, or checks whether an existing one can be resumed:
+`MirroredTopic` creates the copy, and `resume` checks whether an existing one can be continued:
 
-    the copy                                     what happens
-    is missing or empty                          it restarts at the source's log start offset
-    has progress of this source                  it resumes, if the source still has the last copied record
-    has records, and no progress of this source  `TopicSettingsError`: it could get duplicates
+    the copy                            what happens
+    is missing or empty                 it restarts at the source's log start offset
+    has progress of this route          it resumes, if the source still has the last copied record
+    has progress of other routes only   this source joins them, unless it is one of them under another name
+    has records, and no progress        `TopicSettingsError`: it could get duplicates
+
+A partition of the copy that receives several source partitions is *merged*. No offset in it corresponds to a group's
+offset in one source, and compaction would let one source delete the records of another.
 
 An offset is valid only in the log that it came from. Each read of the source checks that the log is still the same,
 and raises `OffsetConflictError` if not:
@@ -19,13 +23,15 @@ import logging
 from base64 import urlsafe_b64decode
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, Self
+from contextlib import suppress
+from typing import Any, Final
 
-from kafkalite import OffsetConflictError, RecordBatch, Store, TopicPartition
+from kafkalite import OffsetConflictError, RecordBatch, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
-from kafkalite.mirror.destination import Destination, is_cluster
-from kafkalite.mirror.progress import PartitionProgress, RawTopic, checksum
+from kafkalite.mirror.destination import Destination, is_cluster, settings_text
+from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
+from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -37,65 +43,109 @@ RESTORED: Final = "it was created again, restored from an older backup, or lost 
 class MirroredTopic:
     """A topic that is being copied. `partitions` has the progress of each partition."""
 
-    def __init__(self, source: Store, origin: RawTopic, destination: Destination) -> None:
-        self.name = origin.name
-        self.source = origin
-        self.target = destination.topic
-        self.destination = destination
+    def __init__(self, source: Store, target: Store, route: Route, *, syncs_settings: bool) -> None:
+        self.name = route.topic
+        self.route = route
+        self.source = source.topic(route.topic, create=False)
+        self._has_cluster = is_cluster(target) or is_cluster(source)
+        self._syncs_settings = syncs_settings
+        self._is_new = False
+        """Whether this session has created the copy, and has not caught up yet."""
+        self.target = self._open_copy(target)
+        self.destination = Destination(target, self.target)
         self.partitions: list[PartitionProgress] = []
-        self._source_id = source.admin.cluster_id
+        self.has_other_sources = False
         self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
-        self._has_cluster = destination.is_cluster or is_cluster(source)
+        self._copy_ends = self.target.end_offsets(isolation_level="read_uncommitted")
+        """Read before the progress: a mirror commits its progress before its first record."""
         self._high_watermarks: Mapping[int, int] = {}
         """The source's high watermarks when it was last read."""
         self._read_ends: dict[int, int] = {}
         """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
-    @classmethod
-    def open_copy(
-        cls, source: Store, target: Store, name: str, known: Mapping[TopicPartition, PartitionProgress]
-    ) -> Self:
-        """Start or resume the copy of a topic. Raises `TopicSettingsError`, `OffsetConflictError`."""
-        origin = source.topic(name, create=False)
-        try:
-            copy = target.topic(name, create=False)
-        except UnknownTopicError:
-            copy = target.topic(name, partitions=origin.partition_count)
-        mirrored = cls(source, origin, Destination(target, copy))
-        if any(copy.end_offsets(isolation_level="read_uncommitted").values()):  # otherwise it is new, or was re-created
-            mirrored._resume(
-                {
-                    topic_partition.partition: progress
-                    for topic_partition, progress in known.items()
-                    if topic_partition.topic == name
-                }
-            )
-        mirrored.sync_settings()
-        return mirrored
-
-    def _resume(self, known: Mapping[int, PartitionProgress]) -> None:
-        """Load the progress of an earlier run. Raise unless the copy can be resumed from it."""
-        while (one := known.get(len(self.partitions))) and one.topic_ids[1:] == self._topic_ids[1:]:
-            self.partitions.append(one)
-        if (
-            not self.partitions
-            and self.target.end_offsets(isolation_level="read_uncommitted") != self.target.beginning_offsets()
-        ):
-            raise TopicSettingsError(
-                f"topic {self.name!r} of the target has records that no mirror copied there, or was repartitioned: "
-                "exclude the topic, mirror into another target, or delete the topic there"
-            )
-        for number, progress in enumerate(self.partitions):
-            if progress.source_id != self._source_id:
-                raise TopicSettingsError(
-                    f"topic {self.name!r} of the target is mirrored from another source: exclude the topic, or "
-                    "mirror it into another target"
+    def _open_copy(self, target: Store) -> RawTopic:
+        name, count = self.route.copy, self.source.partition_count
+        with suppress(TopicSettingsError):  # it has its own partition count, or another mirror has just created it
+            try:  # an empty topic that was created without a count adopts this one
+                return target.topic(name, create=False, partitions=count)
+            except UnknownTopicError:
+                settings = self._source_settings()
+            copy = target.topic(name, partitions=count, **settings)
+            self._is_new = True
+            changed = {key: value for key, value in settings.items() if value != SETTINGS["topic"][key].default}
+            text = settings_text({"partitions": count, **changed})
+            if max(settings["retention_ms"], settings["retention_bytes"]) < 0:
+                log.info("created topic %r in the target, with %s", name, text)
+            else:
+                log.warning(
+                    "created topic %r in the target, with the source's %s: alter it to keep records longer", name, text
                 )
+            return copy
+        return target.topic(name, create=False)
+
+    def resume(self, known: StoredProgress) -> None:
+        """Load the progress of an earlier run. Raises `TopicSettingsError`, `OffsetConflictError`."""
+        routes = self._routes(known)
+        self.find_other_sources(known)
+        if not routes and self._copy_ends != self.target.beginning_offsets() and any(self._copy_ends.values()):
+            raise TopicSettingsError(
+                f"topic {self.route.copy!r} of the target has records that no mirror copied there, or was "
+                "repartitioned: exclude or rename the topic, mirror into another target, or delete the topic there"
+            )
+        own = routes.get(self.route, [])
+        for route, partitions in routes.items():
+            if route.mirror != self.route.mirror and self._has_copied_more(partitions, own):
+                raise TopicSettingsError(
+                    f"the records of topic {self.name!r} were already copied to {route.copy!r} by a mirror with "
+                    f"name={route.mirror!r}: keep that name (--name). If the source is a clone, delete the records "
+                    "that it was cloned with"
+                )
+        self.verify(known)
+
+    def verify(self, known: StoredProgress) -> None:
+        """Load this route's progress. Raise `OffsetConflictError` unless it is that of the source's log."""
+        self._load(self._routes(known).get(self.route, []) if any(self._copy_ends.values()) else [])
+
+    def _routes(self, known: StoredProgress) -> dict[Route, list[PartitionProgress]]:
+        """Return the progress of all routes into the copy, without that of a deleted topic of the same name."""
+        routes: dict[Route, list[PartitionProgress]] = {}
+        for route, partitions in known.progress.items():
+            while route.copy == self.route.copy and (one := partitions.get(len(routes.get(route, ())))):
+                if one.topic_ids[1] != self._topic_ids[1]:
+                    break
+                routes.setdefault(route, []).append(one)
+        return routes
+
+    def _load(self, partitions: list[PartitionProgress]) -> None:
+        self.partitions = partitions
+        for number, progress in enumerate(partitions):
             if progress.topic_ids != self._topic_ids:
                 raise self._conflict(number, "it was repartitioned, or deleted and created again")
         self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
-        lasts = {number: one.last[0] for number, one in enumerate(self.partitions) if one.last is not None}
-        self._check_last_records(lasts)
+        self._check_last_records({number: one.last[0] for number, one in enumerate(partitions) if one.last is not None})
+
+    def _has_copied_more(self, other: list[PartitionProgress], own: list[PartitionProgress]) -> bool:
+        """Return whether another route has copied records of this very log that this route would copy too."""
+        try:
+            self._load(other)
+        except OffsetConflictError:
+            return False
+        starts = dict(self.source.beginning_offsets())
+        starts |= {number: max(one.next_offset, starts.get(number, 0)) for number, one in enumerate(own)}
+        return any(one.last is not None and one.last[0] >= starts[number] for number, one in enumerate(other))
+
+    def find_other_sources(self, known: StoredProgress) -> None:
+        """Update `has_other_sources`. The progress may be that of only some partitions."""
+        self.has_other_sources |= any(
+            route != self.route and one.topic_ids[1] == self._topic_ids[1]
+            for route, partitions in known.progress.items()
+            for one in partitions.values()
+        )
+
+    @property
+    def is_merged(self) -> bool:
+        """Whether a partition of the copy may receive the records of several partitions."""
+        return self.has_other_sources or any(one.target_partition != n for n, one in enumerate(self.partitions))
 
     # Validating positions
 
@@ -103,7 +153,8 @@ class MirroredTopic:
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
-            f"{reason}. Delete the topic in the target to copy it again, or exclude it",
+            f"{reason}. Delete the topic in the target to copy it again, or exclude it. If the source is a clone of "
+            "another store, or the copy has other sources, mirror the topic under a new name= (--name) instead",
             offset,
             end,
         )
@@ -146,26 +197,73 @@ class MirroredTopic:
 
     # Settings
 
-    def sync_settings(self) -> None:
-        """Apply the source's settings and partition count to the copy. Raises `OffsetConflictError`."""
+    def sync(self) -> None:
+        """Add the source's new partitions, and on request its settings. Raises as `resume`."""
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         count, log_starts = len(high_watermarks), self._check_bounds(high_watermarks)
-        starts = self.target.beginning_offsets()
+        copy_count = len(self.target.beginning_offsets())
         self.destination.refresh()
-        if len(starts) < count:
-            if self.destination.settings.get("key_index"):  # it forbids new partitions; it is enabled again below
-                self.destination.alter(key_index=False)
-            self.target.alter(partitions=count)
-        changed = _changed(self.source.settings, self.destination.settings)
-        if self._has_cluster:
-            changed = {name: value for name, value in changed.items() if name not in TOPIC_EXTENSIONS}
-        if changed:
-            self.destination.alter(**changed)
+        if self._syncs_settings:
+            self._apply_settings(count if copy_count < count else None)
         new = range(len(self.partitions), count)
         ends = self.target.end_offsets(isolation_level="read_uncommitted") if new else {}
         for number in new:
-            self.partitions.append(PartitionProgress.initial(self._source_id, log_starts[number], ends[number]))
-            self.partitions[-1].topic_ids = self._topic_ids
+            start, to = log_starts[number], number % len(ends)
+            offsets = OffsetTranslator([OffsetRun(start, ends[to], 0)])
+            self.partitions.append(PartitionProgress(self.route.source_id, self._topic_ids, to, start, offsets))
+            if start:
+                self._report_removed(number, 0, start)
+        self.check_merge()
+        if new and len(ends) < count:
+            log.warning(
+                "topic %r has %d partitions, and its copy %r has %d: partition N is copied to partition N %% %d",
+                self.name, count, self.route.copy, len(ends), len(ends),
+            )  # fmt: skip
+
+    def check_merge(self) -> None:
+        """Raise `TopicSettingsError` if the copy is both merged and compacted."""
+        if self.is_merged and "compact" in self.destination.settings["cleanup_policy"]:
+            raise TopicSettingsError(
+                f"topic {self.route.copy!r} of the target is compacted, and has another source or fewer partitions "
+                f"than {self.name!r}, so one's records would delete another's: give this source its own topic "
+                "(--prefix, --rename) with enough partitions, exclude the topic, or set cleanup_policy=delete there"
+            )
+
+    def _source_settings(self) -> dict[str, Any]:
+        """Return the settings for the copy. It keeps the records' timestamps, including those of LogAppendTime."""
+        settings = {
+            name: value
+            for name, value in self.source.settings.items()
+            if (name == "max_message_bytes" and value > SETTINGS["topic"][name].default)
+            or (SETTINGS["topic"][name].is_mirrored and not (self._has_cluster and name in TOPIC_EXTENSIONS))
+        }
+        return settings | {"message_timestamp_type": "CreateTime"}
+
+    def _apply_settings(self, partitions: int | None) -> None:
+        wanted, current = self._source_settings(), self.destination.settings
+        wanted["max_message_bytes"] = max(self.source.settings["max_message_bytes"], current["max_message_bytes"])
+        changed = {name: value for name, value in wanted.items() if current[name] != value}
+        if changed and self.has_other_sources:
+            raise TopicSettingsError(
+                f"topic {self.route.copy!r} of the target has other sources, so it cannot follow the settings of this "
+                f"one ({settings_text(changed)}): omit sync_settings (--sync-settings)"
+            )
+        if partitions:
+            if current.get("key_index"):  # it forbids new partitions
+                self.destination.alter(key_index=False)
+                changed = {"key_index": True} | changed
+            self.destination.alter(partitions=partitions)
+        if changed:
+            self.destination.alter(**changed)
+
+    @property
+    def may_alter(self) -> bool:
+        """Whether the copy's settings may be changed so that it accepts the source's records."""
+        return self._syncs_settings or self._is_new
+
+    def finish_creation(self) -> None:
+        """Record that everything which the source had at first is copied."""
+        self._is_new = False
 
     # Records
 
@@ -184,7 +282,7 @@ class MirroredTopic:
         """
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
-            self.sync_settings()
+            self.sync()
         self._high_watermarks = high_watermarks
         if high_watermarks == self._read_ends:
             return
@@ -204,15 +302,18 @@ class MirroredTopic:
         for number, progress in enumerate(self.partitions):
             if progress.next_offset < log_starts[number]:
                 if self._reached(number) < log_starts[number]:
-                    log.warning(
-                        "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
-                        self.name, number, self._reached(number), log_starts[number] - 1,
-                    )  # fmt: skip
+                    self._report_removed(number, self._reached(number), log_starts[number])
                 progress.next_offset = log_starts[number]
             if progress.next_offset < ends.get(number, 0) != self._read_ends.get(number):
                 has_last = progress.last is not None and progress.last[0] >= log_starts[number]
                 starts[number] = progress.last[0] if progress.last and has_last else progress.next_offset
         return starts
+
+    def _report_removed(self, partition: int, start: int, end: int) -> None:
+        log.warning(
+            "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
+            self.name, partition, start, end - 1,
+        )  # fmt: skip
 
     def _read(self, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
@@ -246,14 +347,3 @@ class MirroredTopic:
                 translated = batch.offsets[-1] + 1
             is_final = is_final and not skipped
         return max(translated, log_start), is_final
-
-
-def _changed(source: Mapping[str, Any], target: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings to change in a copy.
-
-    A copy keeps the records' timestamps, including those of LogAppendTime, and may allow larger records.
-    """
-    settings = {name: value for name, value in source.items() if name in target and SETTINGS["topic"][name].is_mirrored}
-    settings["message_timestamp_type"] = "CreateTime"
-    settings["max_message_bytes"] = max(source["max_message_bytes"], target["max_message_bytes"])
-    return {name: value for name, value in settings.items() if target[name] != value}

@@ -1,9 +1,12 @@
 """Progress: how far a partition has been copied, stored in the target's topic `kafkalite-mirror`.
 
-The key is the topic and the partition, `orders/3`. The value is JSON:
+The key is the copy, the source's partition, its topic, the mirror's name (usually empty) and the source's cluster id:
+`orders/3/orders//iY1wSg…`. So each source of a copy has its own records. Earlier versions wrote `orders/3`.
+The value is JSON:
 
     {"source": "iY1wSg…",             the cluster id of the source
      "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy
+     "to": 3,                         the partition of the copy; it never changes, which keeps the records in order
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
@@ -13,15 +16,16 @@ without a value is a barrier: see `read_settled`.
 """
 
 import json
-import logging
 import threading
 from collections.abc import Mapping
+from dataclasses import dataclass
 from time import monotonic
 from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
-from kafkalite import KafkaTimeoutError, Producer, Store, Topic, TopicPartition
+from kafkalite import KafkaTimeoutError, Producer, Store, Topic
 from kafkalite.errors import CorruptRecordError
+from kafkalite.log import RepeatedLog
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 
@@ -31,32 +35,40 @@ SETTLE_SECONDS: Final = 90.0
 """How long to wait for another mirror's transaction. A killed mirror's is aborted after 60 seconds."""
 SETTLE_POLL_SECONDS: Final = 0.2
 
-log: Final = logging.getLogger("kafkalite.mirror")
+rarely: Final = RepeatedLog("kafkalite.mirror")
 RawTopic = Topic[bytes, bytes | None]
 
 
+class Route(NamedTuple):
+    """A topic of one source, and its copy. `mirror` is the mirror's name, which tells clones of a store apart."""
+
+    copy: str
+    topic: str
+    mirror: str
+    source_id: str
+
+    def key(self, partition: int) -> bytes:
+        """Return the key of a partition's progress record."""
+        return f"{self.copy}/{partition}/{self.topic}/{self.mirror}/{self.source_id}".encode()
+
+
+@dataclass
 class PartitionProgress:
     """The progress of one partition. `last` is the offset and checksum of its last copied record."""
 
-    def __init__(
-        self, source_id: str, next_offset: int, offsets: OffsetTranslator, last: tuple[int, int] | None = None
-    ) -> None:
-        self.source_id = source_id
-        self.next_offset = next_offset
-        self.offsets = offsets
-        self.last = last
-        self.topic_ids: list[str] = []
-
-    @classmethod
-    def initial(cls, source_id: str, source: int, target: int) -> Self:
-        """Return the progress of a partition before its first record: the offsets at which both sides start."""
-        return cls(source_id, source, OffsetTranslator([OffsetRun(source, target, 0)]))
+    source_id: str
+    topic_ids: list[str]
+    target_partition: int
+    next_offset: int
+    offsets: OffsetTranslator
+    last: tuple[int, int] | None = None
 
     def encode(self) -> bytes:
         """Return the value of the progress record."""
         value = {
             "source": self.source_id,
             "topics": self.topic_ids,
+            "to": self.target_partition,
             "next": self.next_offset,
             "last": self.last,
             "runs": self.offsets.runs,
@@ -64,31 +76,28 @@ class PartitionProgress:
         return json.dumps(value, separators=(",", ":")).encode()
 
     @classmethod
-    def decode(cls, value: bytes) -> Self:
+    def decode(cls, value: bytes, partition: int) -> Self:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
         runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
         last = fields["last"]
-        progress = cls(
+        source_topic_id, copy_id = map(str, fields["topics"])
+        return cls(
             str(fields["source"]),
+            [source_topic_id, copy_id],
+            int(fields.get("to", partition)),
             int(fields["next"]),
             OffsetTranslator(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
         )
-        progress.topic_ids = list(map(str, fields["topics"]))
-        return progress
 
 
 class StoredProgress(NamedTuple):
-    """The latest progress of all partitions, and the error for each topic whose progress is malformed."""
+    """The latest progress by route and partition, the error for each malformed copy, and where the read ended."""
 
-    progress: dict[TopicPartition, PartitionProgress]
+    progress: dict[Route, dict[int, PartitionProgress]]
     malformed: dict[str, CorruptRecordError]
-
-
-def key_of(topic_partition: TopicPartition) -> bytes:
-    """Return the key of a partition's progress record."""
-    return f"{topic_partition.topic}/{topic_partition.partition}".encode()
+    ends: Mapping[int, int]
 
 
 def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: threading.Event) -> StoredProgress | None:
@@ -99,8 +108,15 @@ def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: thread
     """
     with producer.transaction() as transaction:
         sent = [transaction.send(topic, None, key=BARRIER, partition=one) for one in range(topic.partition_count)]
-    deadline = monotonic() + SETTLE_SECONDS
     ends = {barrier.partition: barrier.offset + 1 for barrier in (one.result() for one in sent)}
+    return read_progress(topic, ends) if wait_until_visible(store, topic, ends, stop, SETTLE_SECONDS) else None
+
+
+def wait_until_visible(
+    store: Store, topic: RawTopic, ends: Mapping[int, int], stop: threading.Event, seconds: float
+) -> bool:
+    """Wait until no open transaction is before these offsets. Return False if stopped. Raises `KafkaTimeoutError`."""
+    deadline = monotonic() + seconds
     for partition, end in ends.items():
         while (stable_end := topic.end_offsets()[partition]) < end:
             if not is_cluster(store) and _can_read_to(topic, partition, stable_end, end):
@@ -108,11 +124,11 @@ def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: thread
             if monotonic() > deadline:
                 raise KafkaTimeoutError(
                     f"an open transaction in topic {TOPIC!r} of the target has hidden this mirror's progress for "
-                    f"{SETTLE_SECONDS:g} s: end that transaction, or wait for its timeout"
+                    f"{seconds:g} s: end that transaction, or wait for its timeout"
                 )
             if stop.wait(SETTLE_POLL_SECONDS):
-                return None
-    return read_progress(topic, ends)
+                return False
+    return True
 
 
 def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
@@ -123,20 +139,26 @@ def _can_read_to(topic: RawTopic, partition: int, start: int, end: int) -> bool:
     return any(batch.offsets[-1] == end - 1 for batch in topic.batches(partition, start=start, until=end))
 
 
-def read_progress(topic: RawTopic, ends: Mapping[int, int] | None = None) -> StoredProgress:
-    """Read the latest record of each partition. Malformed ones are logged."""
-    latest = {record.key: record for record in topic.read(until=ends or "end") if record.key != BARRIER}
-    known = StoredProgress({}, {})
-    for key, record in latest.items():
-        name, _, partition = (key or b"").decode(errors="replace").rpartition("/")
+def read_progress(
+    topic: RawTopic, ends: Mapping[int, int] | None = None, *, after: StoredProgress | None = None
+) -> StoredProgress:
+    """Read the latest record of each partition, or only those `after` an earlier read. Malformed ones are logged."""
+    known = StoredProgress({}, {}, ends or topic.end_offsets())
+    records = topic.read(start=after.ends if after else "earliest", until=known.ends)
+    latest = {record.key or b"": record for record in records if record.key != BARRIER}
+    for key in sorted(latest, key=len):  # a key of an earlier version is superseded
+        record = latest[key]
+        name, partition, *source = key.decode(errors="replace").split("/", 4) if b"/" in key else ("", "")
         try:
-            known.progress[TopicPartition(name, int(partition))] = PartitionProgress.decode(record.value or b"")
+            progress = PartitionProgress.decode(record.value or b"", int(partition))
+            route = Route(name, *(source or (name, "", progress.source_id)))
+            known.progress.setdefault(route, {})[int(partition)] = progress
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
                 f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r:.200}): only "
                 "mirrors may write to this topic; append the record of its key that was there before"
             )
-            log.warning("%s", str(problem))
+            rarely.warning("%s", problem)
             if partition.isdecimal():
                 known.malformed[name] = problem
     return known

@@ -12,11 +12,9 @@ is that of Confluent's registry, so the topic can be mirrored in either directio
 This package needs the extra `registry`.
 """
 
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 
-try:
+with Extra("the schema registry", "registry", error=ModuleNotFoundError):
     from kafkalite.registry.server import Registry
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra("the schema registry", "registry", error), name=error.name) from error
 
 __all__ = ["Registry"]

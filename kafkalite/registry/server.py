@@ -9,13 +9,13 @@ WRITE. Registering a schema that already exists changes nothing.
 
 import contextlib
 import json
-import logging
 import os
 from typing import Any, Final, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
 
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import RecordTooLargeError, UnsupportedError
+from kafkalite.log import RepeatedLog
 from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
@@ -107,7 +107,7 @@ class _Handler(Handler):
     """Handles one connection."""
 
     server: _Server
-    log = logging.getLogger("kafkalite.registry")
+    log = RepeatedLog("kafkalite.registry")
 
     def answer(self, client: ClientIdentity, body: bytes) -> Response:
         """Handle a request."""
@@ -118,7 +118,7 @@ class _Handler(Handler):
         except RecordTooLargeError as error:
             return _error(422, SCHEMA_TOO_LARGE, error)
         except (KafkaliteError, OSError) as error:
-            self.log.warning("a request failed", exc_info=True)
+            self.log.warning("a request failed: %s", error)
             return _error(500, STORE_FAILED, error)
 
     def refusal(self, error: HttpError) -> Response:

@@ -13,17 +13,17 @@ Compaction keeps the last record of each key. Keys are therefore written byte fo
 import base64
 import hashlib
 import json
-import logging
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from kafkalite.formats.decoded import Registered
+from kafkalite.log import RepeatedLog
 from kafkalite.registry import schema
 from kafkalite.registry.api_error import SUBJECT_NOT_FOUND, VERSION_NOT_FOUND, ApiError
 from kafkalite.registry.schema import Fields
 
-log: Final = logging.getLogger("kafkalite.registry")
+rarely: Final = RepeatedLog("kafkalite.registry")
 Change = tuple[bytes, bytes | None]
 """Key and value of a record."""
 
@@ -68,7 +68,9 @@ class RegistryState:
             fields = json.loads(key or b"")
             self._apply(fields["keytype"], fields, key or b"", json.loads(value) if value else None)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError, ApiError) as error:
-            log.warning("a record of _schemas is not a registry record, and is ignored: key %.200r, %.200r", key, error)
+            rarely.warning(
+                "a record of _schemas is not a registry record, and is ignored: key %.200r, %.200r", key, error
+            )
 
     def _apply(self, kind: str, key: Any, raw_key: bytes, value: Any) -> None:
         subject: Any = key.get("subject")

@@ -29,7 +29,7 @@ from kafkalite.common.recent import Recent
 from kafkalite.common.topic_state import require_key_index
 from kafkalite.config import defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.protocol.apis.commit import COMMIT
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
 from kafkalite.protocol.apis.share_fetch import SHARE_FETCH
@@ -60,7 +60,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
     try:
         versions = connection.versions(settings["socket_connection_setup_timeout_ms"] / 1000)
     except AuthenticationError as error:  # librdkafka was accepted: it may trust other certificates than Python does
-        log().warning("%s is treated as a plain Kafka cluster, because its APIs cannot be listed: %s", url, error)
+        rarely.warning("%s is treated as a plain Kafka cluster, because its APIs cannot be listed: %s", url, error)
         versions = {}
     cluster.is_kafkalite = COMMIT.key in versions
     cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access

@@ -147,6 +147,7 @@ class ClusterConnection:
 
     def __init__(self, bootstrap: str, settings: Mapping[str, Any]) -> None:
         self.bootstrap = bootstrap
+        self.outage = Outage(f"reaching {bootstrap}")
         self.leader: LeaderInfo | None = None
         """The leader's most recent report."""
         self.in_doubt: dict[tuple[int, int], tuple[int, int]] = {}
@@ -405,6 +406,8 @@ class Retries:
         if is_network_error or isinstance(error, NotLeaderError):
             self.error = error
             return True
+        if error is None:
+            self._connection.outage.end()
         return False
 
     def wait(self) -> None:
@@ -412,6 +415,8 @@ class Retries:
         clock.sleep(min(self._backoff, self.deadline.left()))
         self._backoff = min(MAX_BACKOFF, 2 * self._backoff or MIN_BACKOFF)
         self._connection.check_open()
+        if self._backoff == MAX_BACKOFF and self.error is not None:  # one closed connection is not an outage
+            self._connection.outage.fail(self.error)
         if self.deadline.passed():
             raise KafkaTimeoutError(
                 f"{self._connection.bootstrap} did not respond in time ({self.error}): check the address, "

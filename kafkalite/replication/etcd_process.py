@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.log import log
+from kafkalite.log import ERROR, Outage
 from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
 from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.record import RECORD, LeadershipRecord
@@ -50,6 +50,7 @@ class EtcdProcess:
         self.log_path = directory / "etcd.log"
         self.ports = f"{me.port + 2} and {me.port + 3}"
         self._failure = ""
+        self._outage = Outage("running etcd")
         """Why etcd last exited unexpectedly."""
         listening = me.resolved()  # etcd accepts no names here
         _check_is_protected(listening, members)
@@ -95,9 +96,9 @@ class EtcdProcess:
                 failure = f"etcd exited with status {self._run(state)}: {self.last_message()}"
             except (KafkaliteError, OSError) as error:
                 failure = f"etcd could not be started: {error}"
-            previous, self._failure = self._failure, failure
-            if not self._ending.wait(RETRY_SECONDS) and failure != previous:
-                log().error("%s. It is restarted; its log is %s", failure, self.log_path)
+            self._failure = failure
+            if not self._ending.wait(RETRY_SECONDS):
+                self._outage.fail(f"{failure}. Its log is {self.log_path}", ERROR)
 
     def _run(self, state: str) -> int:
         """Run etcd until it exits, and return its exit status."""
@@ -118,6 +119,7 @@ class EtcdProcess:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     return self._process.wait(SHUTDOWN_SECONDS)
                 self._failure = ""
+                self._outage.end()
 
     def problem(self) -> str:
         """Return why this host's etcd is not running; empty if it is."""
@@ -145,7 +147,6 @@ class EtcdProcess:
         The etcd cluster is new if no host has data. A member without data must not start while another one may have
         some: together with a member that missed the latest changes, it would form a majority that does not know them.
         """
-        has_warned = False
         while not self._ending.is_set():
             if self._finds_data():
                 return "new"  # ignored when there is data
@@ -157,13 +158,10 @@ class EtcdProcess:
                 return state
             if all(map(self._is_new, others)):
                 return "new"
-            if not has_warned:
-                has_warned = True
-                log().warning(
-                    "host %s has no etcd data, and is waiting for all hosts, or for a majority of an existing etcd "
-                    "cluster",
-                    self._me.name,
-                )
+            self._outage.fail(
+                f"host {self._me.name} has no etcd data, and is waiting for all hosts, or for a majority of an "
+                "existing etcd cluster"
+            )
             self._ending.wait(RETRY_SECONDS)
         return None
 

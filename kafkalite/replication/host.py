@@ -29,7 +29,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.log import log
+from kafkalite.log import WARNING, Outage, log, rarely
 from kafkalite.replication import copying
 from kafkalite.replication.connection import (
     AHEAD,
@@ -259,15 +259,18 @@ class Host:
 
     def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
         """Return when `not_ready_reason` returns an empty string or this host stops. Log the reason while waiting."""
-        report, logged, before = Deadline(REPORT_SECONDS), "", self._problem
+        report, is_reported, before = Deadline(REPORT_SECONDS), False, self._problem
+        outage = Outage(f"starting host {self.name}")
         while not self._ending.is_set() and (found := not_ready_reason()):
             if report.passed():
                 report, self._problem = Deadline(REPORT_SECONDS), "; ".join([found, *details()])
-                if self._problem != logged:
-                    log().warning("host %s cannot start yet: %s", self.name, logged := self._problem)
-            elif not logged:
+                is_reported = True
+                outage.record(WARNING, f"host {self.name} cannot start yet: {self._problem}")
+            elif not is_reported:
                 self._problem = found
             self._ending.wait(POLL_SECONDS)
+        if not self._ending.is_set():
+            outage.end()
         self._problem = before
 
     def _record(self, etcd: Etcd) -> LeadershipRecord | None:
@@ -412,7 +415,7 @@ class Host:
             except ConfigError as error:
                 outcome.set_exception(error)
             except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
-                log().warning("%s has not received a copy yet: %s", self.path, str(error))
+                rarely.warning("%s has not received a copy yet: %s", self.path, str(error))
                 self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
             finally:
                 self._role = WAITS_FOR_COPY
@@ -437,8 +440,7 @@ class Host:
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.json["store"]):
             return False  # etcd knows no such leader
         if problem := refuse_if_incompatible(connection, self.name, hello):
-            if problem != self._problem:
-                log().error("%s", problem)
+            rarely.error("%s", problem)
             self._problem = problem
             return False
         if hello.json.get("is_damaged"):  # the leader cannot help, and may need this replica to commit

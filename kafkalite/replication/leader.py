@@ -23,7 +23,7 @@ from kafkalite.errors import (
     StoreBusyError,
     StoreFullError,
 )
-from kafkalite.log import log
+from kafkalite.log import ERROR, Outage, log
 from kafkalite.replication import copying
 from kafkalite.replication.connection import (
     ACK,
@@ -378,8 +378,7 @@ class _Peer:
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
         self._copy_pause = 1.0
-        self._reported = ""
-        """The last logged reason why this host cannot follow."""
+        self._outage = Outage(f"replicating to {member.name}")
         self._announced = self.round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
 
@@ -390,11 +389,6 @@ class _Peer:
     def disconnect(self) -> None:
         if self.connection is not None:
             self.connection.disconnect()
-
-    def _report(self, problem: str) -> None:
-        if problem != self._reported:
-            self._reported = problem
-            log().error("%s", problem)
 
     def _run(self) -> None:
         try:
@@ -413,14 +407,12 @@ class _Peer:
             self.is_online = False
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
                 self._leader.scrubber.verify_now()
-            if self.is_live:
-                log().info("the connection to %s ended: %s", self.member.name, str(error))
-            elif isinstance(error, ssl.SSLCertVerificationError):
-                self._report(f"{self.member.name} has a different secret: copy this host's --secret to it")
-            elif isinstance(
-                error, ConnectionRefusedError
-            ):  # its process has stopped: commits need not wait `REPLICA_TIMEOUT`
-                self.caught_up_at = -math.inf
+            if isinstance(error, ConnectionRefusedError) and not self.is_live:
+                self.caught_up_at = -math.inf  # its process has stopped: commits need not wait `REPLICA_TIMEOUT`
+            if isinstance(error, ssl.SSLCertVerificationError):
+                self._outage.fail(f"{self.member.name} has a different secret: copy this host's --secret to it", ERROR)
+            elif self._is_wanted:
+                self._outage.fail(str(error))
         finally:
             self.is_live = False
             if self.connection is not None:
@@ -437,13 +429,14 @@ class _Peer:
         answer = connection.receive()
         self.is_online = True
         if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.json)):
-            self._report(problem)
+            self._outage.fail(problem, ERROR)
         elif answer.kind == REFUSED:
             if answer.epoch > epoch:
                 leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
         elif answer.kind == BUSY:
             self._retention.extend()
         elif self._start(connection, answer.json):
+            self._outage.end()
             while self._is_wanted and is_damaged == bool(leader.scrubber.damage):
                 self._send_next(connection)
 

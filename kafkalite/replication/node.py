@@ -47,7 +47,7 @@ from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, StoreFullError
-from kafkalite.log import log
+from kafkalite.log import Outage, log, rarely
 from kafkalite.replication.connection import (
     ACK,
     AHEAD,
@@ -137,6 +137,7 @@ class ReplicationNode:
         self._etcd = etcd
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
+        self._etcd_outage = Outage("reaching etcd")
         """Why etcd's last request failed; empty if it succeeded."""
         self._contact_at = clock.monotonic()
         """When etcd or a leader was last heard from."""
@@ -154,7 +155,6 @@ class ReplicationNode:
         self._backoff_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
-        self._refusal = ""
         """Why the last leader was refused, if its versions were incompatible."""
         self.backup_problem: Callable[[], str] = str
         self._follower = FollowerJournal(engine, self._record_progress)
@@ -235,27 +235,25 @@ class ReplicationNode:
         except CorruptRecordError as error:
             self._end(f"the journal does not match the leader's: {error}", needs_copy=True)
         except KafkaliteError as error:
-            log().warning("%s cannot follow %s: %s", self.copy, leader, str(error))
+            rarely.warning("%s cannot follow %s: %s", self.copy, leader, str(error))
             clock.sleep(POLL_SECONDS)
 
     def _accepts(self, connection: ReplicationConnection, hello: Message) -> bool:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
         with self._role_lock:
-            logged, self._refusal = self._refusal, refuse_if_incompatible(connection, self.name, hello)
-            if self._refusal:
-                if self._refusal != logged:
-                    log().error("%s", self._refusal)
+            if refusal := refuse_if_incompatible(connection, self.name, hello):
+                rarely.error("%s", refusal)
                 return False
             if hello.json["store"] != store:
-                log().error(
+                rarely.error(
                     "%s is a replica of store %s, and %s leads store %s: start this host with an empty directory, or "
                     "with the right --peers",
                     self.engine.place.path, store, hello.json["leader"], hello.json["store"],
                 )  # fmt: skip
                 return False
             if not self._is_plausible_epoch(hello.epoch):
-                log().info("%s leads epoch %d, which etcd has not confirmed yet", hello.json["leader"], hello.epoch)
+                rarely.info("%s leads epoch %d, which etcd has not confirmed yet", hello.json["leader"], hello.epoch)
                 self._poll_now.set()
                 return False
             is_old = hello.epoch < self.epoch or (self.leader is not None and hello.epoch == self.epoch)
@@ -344,7 +342,7 @@ class ReplicationNode:
             self._follower.append(data.position, data.body)
             self.watchdog.record_progress()
         except CorruptRecordError as error:
-            log().warning("%s rejected data that the leader sent: %s", self.copy, str(error))
+            rarely.warning("%s rejected data that the leader sent: %s", self.copy, str(error))
             self._got_damage = True
             self.scrubber.verify_now()
         return not self._got_damage
@@ -390,7 +388,7 @@ class ReplicationNode:
                     self.record, self.members = leader.record, leader.record.with_current_addresses(self.members)
                     self._record_etcd_contact()
             except EtcdUnavailableError as error:
-                log().info("%s: %s", self.copy, str(error))
+                self._etcd_outage.fail(error)
                 self._etcd_error = str(error)
                 if leader is not None and self.is_isolated:
                     leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
@@ -400,7 +398,7 @@ class ReplicationNode:
             except CorruptRecordError as error:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
-                log().warning("%s will not try to lead for a while: %s", self.copy, str(error))
+                rarely.warning("%s will not try to lead for a while: %s", self.copy, str(error))
                 self._backoff_until = clock.monotonic() + TAKEOVER_BACKOFF
                 if leader is not None and not leader.ended:
                     leader.stop(str(error))
@@ -410,6 +408,7 @@ class ReplicationNode:
 
     def _record_etcd_contact(self) -> None:
         self._contact_at, self._etcd_error = clock.monotonic(), ""
+        self._etcd_outage.end()
 
     def _poll(self) -> None:
         """As a follower: learn who leads, and take over if that is this replica's turn."""
@@ -553,7 +552,7 @@ class ReplicationNode:
                 connection.send(Message(DATA, body=envelope.body))
                 return connection.receive().body
         except OSError as error:
-            log().info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
+            rarely.info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
             return None
 
     def _answer_forwarded(self, connection: ReplicationConnection, greeting: Message) -> None:

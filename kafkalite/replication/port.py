@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.replication.connection import MAX_GREETING_BYTES, Message, ReplicationConnection, accept
 from kafkalite.replication.secret import Secret
 
@@ -94,6 +94,6 @@ class Port:
                         self._closing.discard(duplicate)
                 self._serve(connection, greeting)
             except OSError as error:
-                log().info("a connection to the replication port ended: %s", str(error))
+                rarely.info("a connection to the replication port ended: %s", str(error))
             except Exception:  # noqa: BLE001  (a peer's message must end no more than its connection)
-                log().exception("a connection to the replication port failed")
+                rarely.exception("a connection to the replication port failed")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
-from kafkalite.log import log
+from kafkalite.log import log, rarely
 from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import frame, segment
@@ -57,7 +57,7 @@ class Scrubber:
             try:
                 self._scrub(is_urgent=is_urgent)
             except (KafkaliteError, OSError) as error:  # such as a busy cleaner, or no free descriptor
-                log().info("%s could not be verified: %s", self._engine.place.path, str(error))
+                rarely.info("%s could not be verified: %s", self._engine.place.path, str(error))
             self.has_verified.set()
             if not self._is_closed:
                 is_urgent = self._wakeup.wait(PAUSE_SECONDS)

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
 from kafkalite.formats.codec.message import Chunk
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.protocol.request_header import decode_header
 from kafkalite.server import forwarding
@@ -82,7 +82,7 @@ class ClientConnection:
                 await self._respond()  # to the earlier requests
             self._stream.drop(str(error))
         except Exception:  # noqa: BLE001  (a bug must not stop the server)
-            log().exception("a request could not be handled")
+            rarely.exception("a request could not be handled")
             self._stream.drop("kafkalite had an internal error; see the traceback in the log")
         await self._stream.close()
 

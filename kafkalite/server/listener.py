@@ -14,7 +14,7 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.log import log
+from kafkalite.log import log, rarely
 from kafkalite.server.broker import Broker
 from kafkalite.server.connection import ClientConnection
 from kafkalite.server.limits import descriptors
@@ -101,7 +101,7 @@ class SocketListener:
         except (BlockingIOError, ConnectionAbortedError):  # the client has disconnected
             return
         except OSError as error:  # no free descriptor
-            log().warning("cannot accept a client for now: %s", str(error))
+            rarely.warning("cannot accept a client for now: %s", str(error))
             self._loop.remove_reader(self._socket)
             self._loop.call_later(SWEEP_SECONDS, self._listen)
             return
@@ -115,7 +115,7 @@ class SocketListener:
             and not self._replace_unverified()
             and not (stream.is_trusted and self._replace_idlest(None, peer[0]))
         ):
-            log().warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
+            rarely.warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
             return
         accepted.setblocking(False)
@@ -143,7 +143,7 @@ class SocketListener:
         if stream not in self._peers or len(self._peers) <= self._max_connections or self._replace_unverified():
             return
         if not self._replace_idlest(stream.user, self._peers[stream].host):
-            log().warning("refused a connection from %s: max_connections=%s", stream.user, self._max_connections)
+            rarely.warning("refused a connection from %s: max_connections=%s", stream.user, self._max_connections)
             self._evict(stream)
 
     def _replace_unverified(self) -> bool:
@@ -180,7 +180,7 @@ class SocketListener:
                 lambda: stream, accepted, ssl=self._tls, ssl_handshake_timeout=TRANSFER_SECONDS if self._tls else None
             )
         except OSError as error:  # including TLS errors
-            log().info("a client could not connect: %s", str(error))
+            rarely.info("a client could not connect: %s", str(error))
             return
         try:
             await ClientConnection(stream, self._broker).run()

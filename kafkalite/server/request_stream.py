@@ -18,7 +18,7 @@ from struct import Struct
 from typing import Final
 
 from kafkalite.formats.codec.message import Chunk
-from kafkalite.log import log
+from kafkalite.log import rarely
 
 SIZE: Final = Struct(">i")
 MIN_REQUEST_BYTES: Final = 8
@@ -279,7 +279,7 @@ class RequestStream(asyncio.BufferedProtocol):
 
     def drop(self, reason: str) -> None:
         """Close the connection immediately, and discard the waiting requests."""
-        log().info("dropped the connection of %s: %s", self.transport.get_extra_info("peername"), reason)
+        rarely.info("dropped the connection of %s: %s", self.transport.get_extra_info("peername"), reason)
         self._requests.clear()
         self._waiting_bytes = 0
         self.transport.abort()

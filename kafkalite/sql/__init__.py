@@ -10,11 +10,9 @@ exactly once, and `runner` does that for all queries.
 This package needs the extra `sql`.
 """
 
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 
-try:
+with Extra("SQL", "sql", error=ModuleNotFoundError):
     from kafkalite.sql.runner import QueryRunner
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra("SQL", "sql", error), name=error.name) from error
 
 __all__ = ["QueryRunner"]

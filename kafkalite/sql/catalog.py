@@ -8,7 +8,6 @@
 The ID is new with each creation, so a query never finds what a dropped query of the same name has left behind.
 """
 
-import logging
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -30,11 +29,12 @@ from kafkalite.errors import (
 from kafkalite.formats.decoded import entry
 from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.log import RepeatedLog
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME
 
-_log: Final = logging.getLogger("kafkalite.sql")
+rarely: Final = RepeatedLog("kafkalite.sql")
 
 QUERY: Final = b"query:"
 CHECKPOINT: Final = b"checkpoint"
@@ -169,7 +169,7 @@ class Catalog:
                 if key == key_of(one.name):
                     self.queries[one.name.lower()] = one
                 else:
-                    _log.warning(
+                    rarely.warning(
                         "the record with key %.200r in topic %r has another query's name: it is ignored", key, TOPIC
                     )
 

@@ -21,6 +21,7 @@ from kafkalite.errors import OffsetOutOfRangeError, QueryError, UnsupportedError
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
+from kafkalite.log import RepeatedLog
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Interruptible
@@ -37,6 +38,7 @@ from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 T = TypeVar("T")
 
 log: Final = logging.getLogger("kafkalite.sql")
+rarely: Final = RepeatedLog("kafkalite.sql")
 log.addHandler(logging.NullHandler())
 
 Types = dict[str, dict[str, str]]
@@ -281,7 +283,7 @@ class Pipeline:
                 raise self._explained(error) from error
         for joined in self._joined:
             if joined.warnings:
-                log.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
+                rarely.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
                 joined.warnings.clear()
 
     def _check_widening(self, columns: Input, before: Mapping[str, str]) -> None:

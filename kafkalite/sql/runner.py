@@ -9,6 +9,7 @@ from typing import Final, Literal, Self
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import ClosedError, ConfigError, ProducerFencedError, UnknownTopicError
 from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.log import ERROR, Outage
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of
 from kafkalite.sql.persistent import Run
@@ -99,14 +100,16 @@ class QueryRunner:
     def _serve(self, *, raises: bool) -> None:
         workers: dict[str, _Worker] = {}
         version: object = None
+        outage = Outage("reading the list of queries", log.name)
         try:
             while not self._is_stopped:
                 try:
                     version = self._follow_catalog(workers, version)
+                    outage.end()
                 except KafkaliteError as error:
                     if not error.retriable:
                         raise
-                    log.warning("cannot read the list of queries, and will try again: %s", error)
+                    outage.fail(error)
                 errors = [worker.error for worker in workers.values() if worker.error is not None]
                 if raises and errors and len(errors) == len(workers):
                     raise errors[0]
@@ -141,11 +144,11 @@ class _Worker:
         """The error that keeps the query from running, once a second attempt has confirmed it."""
         self.stopping = threading.Event()
         self._failures = 0
+        self._outage = Outage(f"the query {definition.name!r}", log.name)
         self.thread = threading.Thread(target=self._work, name=f"kafkalite-sql-{definition.name}", daemon=True)
         self.thread.start()
 
     def _work(self) -> None:
-        name, last_message = self.definition.name, ""
         while not self.stopping.is_set():
             try:
                 try:
@@ -155,10 +158,9 @@ class _Worker:
             except ClosedError:
                 return
             except Exception as error:  # noqa: BLE001  (reported, and tried again)
-                is_ours = isinstance(error, KafkaliteError)
-                if self._failures and str(error) != last_message and not self.stopping.is_set():
-                    log.error("the query %r has failed: %s", name, error, exc_info=not is_ours)
-                    last_message = str(error)
+                if self._failures and not self.stopping.is_set():
+                    text = f"the query {self.definition.name!r} has failed: {error}"
+                    self._outage.record(ERROR, text, not isinstance(error, KafkaliteError))
                 self.error = error if self._failures and not getattr(error, "retriable", False) else None
                 self.stopping.wait(RETRY_SECONDS[min(self._failures, len(RETRY_SECONDS) - 1)])
                 self._failures += 1
@@ -171,6 +173,7 @@ class _Worker:
                 run.step()
                 if run.counts["read"] or not run.lag:
                     self._failures, self.error = 0, None
+                    self._outage.end()
         log.info("stopped the query %r", self.definition.name)
 
     def _stand_by(self) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.storage import delayed
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
@@ -44,7 +44,7 @@ class DelayTimer:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = FailureGuard(f"delivering the scheduled records of {engine.place.path}")
+        self._guard = Outage(f"delivering the scheduled records of {engine.place.path}")
         self._reset()
         lifecycle.reset_in_child(self._reset)
 

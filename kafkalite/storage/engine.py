@@ -35,7 +35,7 @@ from kafkalite.errors import (
     StoreSettingsError,
     UnknownTopicError,
 )
-from kafkalite.log import FailureGuard, log
+from kafkalite.log import Outage, rarely
 from kafkalite.storage import catalog, opening, space
 from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace, Trim
 from kafkalite.storage.flush import Flusher
@@ -115,7 +115,7 @@ class Engine:
         self._flush_is_due = False
         self._flushed_end = 0
         self._publish_is_due = False
-        self._flush_guard = FailureGuard(f"flushing {self.place.path}")
+        self._flush_guard = Outage(f"flushing {self.place.path}")
         self._prepare_is_due = False
         self._needs_flush = False
         self._armed = opened.page.armed
@@ -412,6 +412,8 @@ class Engine:
                 self.hooks.on_new_segment()
             if not isinstance(error, (KafkaliteError, OSError)):
                 raise
+            if not isinstance(error, ClosedError):
+                rarely.info("%s has no spare segment: %s", self.place.path, error)
         else:
             self._finish_prepare()
 
@@ -443,7 +445,7 @@ class Engine:
                     )
                     self.locks.write.holding(DEFAULT_TIMEOUT, self.index.write, checkpoint.set_covered, batches)
         except (KafkaliteError, OSError) as error:
-            log().info("%s has no new checkpoint: %s", self.place.path, str(error))
+            rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
 
     @contextlib.contextmanager
     def _room_for_checkpoint(self) -> Iterator[None]:

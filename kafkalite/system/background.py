@@ -21,7 +21,7 @@ from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` wi
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.system import clock, disk, greenlets
 
 IDLE_SECONDS: Final = 5.0
@@ -127,7 +127,7 @@ class BackgroundThread:
                     task()
                 except BaseException:  # noqa: BLE001  (the thread outlives whatever its tasks raise)
                     with contextlib.suppress(Exception):  # without a free descriptor `logging` cannot be imported
-                        log().exception("a background task failed")
+                        rarely.exception("a background task failed")
                 del task  # it may be the last reference to a producer
             self._running_ident = 0
 

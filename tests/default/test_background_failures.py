@@ -10,7 +10,6 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.log import FailureGuard
 from kafkalite.server.server import serve
 from tests.kit.manual_clock import ManualClock, until
 
@@ -68,13 +67,5 @@ def test_failed_server_deadline_task_is_logged_and_runs_again(
         owners, ticked = [broker.transactions, groups.migration, groups.groups.consumer], set[int]()
         for number, owner in enumerate(owners):
             patch.setattr(owner, "tick", lambda n=number: [1 // 0] if n == failing else ticked.add(n) or [])  # type: ignore[func-returns-value]
-        until(lambda: len(ticked) == 2 and "failure 2" in caplog.text)
+        until(lambda: len(ticked) == 2 and "tried again" in caplog.text)
     assert "ZeroDivisionError" in caplog.text
-
-
-def test_repeated_failures_do_not_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    guard = FailureGuard("a task")
-    for _ in range(1000):
-        with guard:
-            raise StoreBusyError("not now")
-    assert len(caplog.records) == 10

@@ -1,16 +1,139 @@
-"""The log, and the lock of Python's `logging`."""
+"""An outage or a repeated message is logged when it begins, rarely while it lasts, and when it ends."""
 
 import logging
-import threading
+import socket
+from collections.abc import Callable, Iterator
+from typing import Any
 
-from kafkalite.log import log
+import pytest
+
+import kafkalite
+from kafkalite import log
+from kafkalite.errors import StoreBusyError
+from kafkalite.log import Outage, rarely
+from tests.conftest import OpenStore
+
+DAY = 86_400
 
 
-def test_leaked_logging_lock_blocks_nobody() -> None:
-    """As an exception of a signal handler leaves it, if it comes right after the lock was taken."""
-    assert log().name == "kafkalite"
-    with logging._lock:  # type: ignore[attr-defined]
-        asks = threading.Thread(target=log, daemon=True)
-        asks.start()
-        asks.join(10)
-        assert not asks.is_alive()
+class Time:
+    """The clock and the timers of `kafkalite.log`."""
+
+    def __init__(self) -> None:
+        self.now = 1000.0
+        self.timers: list[Timer] = []
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+        for timer in [one for one in self.timers if one.due <= self.now]:
+            timer.cancel()
+            timer.call()
+
+
+class Timer:
+    def __init__(self, time: Time, seconds: float, call: Callable[[], None]) -> None:
+        self.time, self.due, self.call = time, time.now + seconds, call
+
+    def start(self) -> None:
+        self.time.timers.append(self)
+
+    def is_alive(self) -> bool:
+        return self in self.time.timers
+
+    def cancel(self) -> None:
+        self.time.timers = [one for one in self.time.timers if one is not self]
+
+
+@pytest.fixture
+def time(monkeypatch: pytest.MonkeyPatch) -> Iterator[Time]:
+    found = Time()
+    monkeypatch.setattr(log, "monotonic", lambda: found.now)
+    monkeypatch.setattr("threading.Timer", lambda *given: Timer(found, *given))
+    yield found
+    log.end_repeated()
+
+
+def test_an_outage_of_a_day(time: Time, caplog: pytest.LogCaptureFixture) -> None:
+    outage, minutes = Outage("a task"), list[int]()
+    for second in range(0, DAY, 10):
+        with outage:
+            raise StoreBusyError(f"busy for {second} s")
+        minutes += [second // 60] * (len(caplog.records) - len(minutes))
+        time.advance(10)
+    assert minutes == [0, 1, 3, 7, 15, 31, *range(63, 1440, 60)]
+    assert caplog.messages[1] == "a task failed, and will be tried again: busy for 60 s (7 times in 60 s)"
+    for _ in range(2):
+        with outage:
+            pass
+    assert caplog.messages[len(minutes) :] == ["a task works again (it failed 8640 times in 86400 s)"]
+
+
+def test_each_outage_and_each_new_cause_is_logged(time: Time, caplog: pytest.LogCaptureFixture) -> None:
+    outage = Outage("a task")
+    for _ in range(3):
+        for cause in ["refused", "full"] * 10:
+            outage.fail(cause)
+        outage.end()
+        time.advance(5)
+    assert [one.split()[-1] for one in caplog.messages] == ["refused", "full", "s)"] * 3
+
+
+@pytest.mark.parametrize("kind", ["flapping", "varying"])
+def test_nothing_floods_the_log(time: Time, caplog: pytest.LogCaptureFixture, kind: str) -> None:
+    outage = Outage("a task")
+    for number in range(3600):
+        if kind == "flapping":
+            outage.fail("refused")
+            outage.end()
+        else:
+            rarely.warning("user %s", "x" * (number % 500))
+        time.advance(1)
+    assert 0 < len(caplog.records) <= 6 * 2 * log.MAX_LINES
+
+
+def test_one_success_does_not_end_a_shared_outage(time: Time, caplog: pytest.LogCaptureFixture) -> None:
+    outage = Outage("a task", is_shared=True)
+    for number in range(20):
+        with outage:
+            _ = 1 // (number % 2)
+    assert [(one.levelname, bool(one.exc_info)) for one in caplog.records] == [("ERROR", True)]
+    time.advance(60)
+    assert caplog.messages[1:] == ["a task works again (it failed 10 times in 0 s)"]
+
+
+def test_omitted_lines_are_counted_and_logged_at_debug(time: Time, caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.DEBUG):
+        for number in range(50):
+            rarely.warning("record %d", number)
+            time.advance(1)
+    assert [one.levelname for one in caplog.records] == ["WARNING"] * 3 + ["DEBUG"] * 47
+    caplog.clear()
+    time.advance(58)
+    assert not caplog.records
+    time.advance(1)
+    rarely.warning("record %d", 50)
+    time.advance(DAY)
+    assert caplog.messages == ["no longer repeated (50 times in 49 s): record 49", "record 50"]
+
+
+@pytest.mark.usefixtures("time")
+def test_rejected_share_records(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
+    store = open_store(":memory:")
+    store.topic("jobs").append_many([b"job"] * 100)
+    with store.share_group("q", "jobs") as queue:
+        for record in queue.records(max_records=100):
+            queue.reject(record)
+            queue.commit()
+    log.end_repeated()
+    assert len(caplog.records) == 4
+    assert "100 times" in caplog.messages[-1]
+
+
+@pytest.mark.real_time
+@pytest.mark.usefixtures("time")
+def test_lines_of_the_kafka_client(caplog: pytest.LogCaptureFixture) -> None:
+    config: Any = {"socket.connection.setup.timeout.ms": 1000}
+    with socket.socket() as closed, pytest.raises(kafkalite.KafkaTimeoutError):  # noqa: PT012
+        closed.bind(("127.0.0.1", 0))
+        kafkalite.connect(f"kafka://127.0.0.1:{closed.getsockname()[1]}", config=config)
+    assert 0 < sum("Connect to" in one for one in caplog.messages) <= 2 * log.MAX_SIMILAR

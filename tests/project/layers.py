@@ -23,7 +23,7 @@ PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
     "errors version",
-    "model log stats",
+    "extras model log stats",
     "config",
     "formats",
     "system",
@@ -47,7 +47,7 @@ MUTUAL_TYPES: Final = ("api", "aio")
 
 APPLICATIONS: Final = "sql mirror console contrib"
 """These packages use only `PUBLIC`."""
-PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats")
+PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats", "log", "extras")
 
 WITHOUT_STORAGE: Final = "api aio backup registry metrics cli pytest_plugin"
 """These packages are above `storage`, but import it only as `EXCEPTIONS` allows, for operations on a store's files."""
@@ -218,6 +218,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "registry.json_constraints": "limits the CPU time for compiling patterns",
         "registry.api": "limits the CPU time of a compatibility check",
         "system.reaper": "a script, which cannot import `clock`",
+        "log": "the intervals of repeated lines; `system` is above it",
         "system.clock": "the clocks of all other modules",
         **PLATFORMS,
         "cli": "prints durations",

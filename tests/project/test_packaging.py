@@ -84,9 +84,9 @@ def test_extras_in_error_messages_exist() -> None:
     named = {
         ast.literal_eval(node.args[1])
         for path in PACKAGE.rglob("*.py")
-        if "missing_extra(" in (source := path.read_text(encoding="utf-8"))
+        if "Extra(" in (source := path.read_text(encoding="utf-8"))
         for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.Call) and ast.unparse(node.func) == "missing_extra"
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "Extra"
     }
     assert named
     assert named <= EXTRAS

@@ -31,7 +31,7 @@ from kafkalite.backend import (
 )
 from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError, KafkaliteError
 from kafkalite.formats.records.dead_letter import undecodable
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -84,6 +84,7 @@ class Acquisitions:
         """Replaces the backend's own way to sleep; asyncio sets one that raises."""
         self._backend = backend
         self._group_id = config.group_id
+        self._outage = Outage(f"acknowledging records of share group {config.group_id!r}")
         self._is_worker = is_worker
         self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS if config.has_priority else is_worker * PREFETCH_SECONDS
         self._prefetch_end_ms = math.inf
@@ -248,7 +249,7 @@ class Acquisitions:
         except ClosedError:
             return
         except Exception as error:  # noqa: BLE001  (they stay pending; `commit` and `close` raise the error)
-            log().warning("share group %r cannot acknowledge yet: %s", self._group_id, str(error))
+            self._outage.fail(error)
             self._is_write_scheduled = True
             background.after(RETRY_SECONDS, _weak_task(self._write))
 
@@ -278,6 +279,7 @@ class Acquisitions:
                 self.member.exchange(exchange)
             finally:
                 self._settle(exchange)
+        self._outage.end()
         return exchange
 
     def _settle(self, exchange: Exchange) -> None:
@@ -293,7 +295,7 @@ class Acquisitions:
         for (topic, number), one in exchange.refused:
             if one.type not in (AcknowledgeType.RETURN, AcknowledgeType.SKIP):
                 what = f"{one.type} offsets {one.first} to {one.last} of topic {topic!r}, partition {number}: {why}"
-                log().warning("share group %r could not %s", self._group_id, what)
+                rarely.warning("share group %r could not %s", self._group_id, what)
                 with self._lock:
                     self._refused.append(what)
         if exchange.acquired:

@@ -92,7 +92,7 @@ from kafkalite.common.scheduled import due_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
-from kafkalite.log import log
+from kafkalite.log import RepeatedLog, log
 from kafkalite.model import TopicPartition
 from kafkalite.system import clock, disk, signals
 from kafkalite.system.member_file import new_pool_id
@@ -102,7 +102,8 @@ if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.share_group import ShareGroup
 
-_log: Final = log().getChild("workers")
+_log: Final = log("kafkalite.workers")
+rarely: Final = RepeatedLog(_log.name)
 RESTART_BACKOFF: Final = Backoff(initial=0.1, factor=2, maximum=10, jitter=0)
 MAX_FAILED_STARTS: Final = 3
 """The pool stops if a worker exits this many times before it joins the group."""
@@ -587,7 +588,7 @@ class _Pool:
             else:
                 self._admin.renew_members(member_ids)
         except KafkaliteError as error:  # the next round tries again
-            _log.debug("the workers' locks were not renewed: %s", error)
+            rarely.warning("the workers' locks were not renewed: %s", error)
             if isinstance(error, UnknownTopicError) and isinstance(config, ShareConfig):
                 with suppress(KafkaliteError):  # the topic may have been created again
                     self._renewer = self._backend.share_member(with_current_topics(config, self._backend))
@@ -642,7 +643,7 @@ class _Pool:
             case Reads(topic=topic, partition=partition, log_id=log_id):
                 self._names[log_id] = topic, partition
             case LogMessage(level=level, text=text):
-                _log.log(level, "worker %d: %s", slot.number, text)
+                rarely.log(level, "worker %d: %s", slot.number, text)
             case Failed(text=text, place=place, lines=lines):
                 self._fail(text, place, lines)
             case Retired():
@@ -703,7 +704,7 @@ class _Pool:
         seconds = RESTART_BACKOFF.delay(slot.crashes)
         slot.due = clock.monotonic() + seconds
         if not self._is_stopping:
-            _log.warning("worker %d %s; restarting it in %g s", slot.number, what, seconds)
+            rarely.warning("worker %d %s; restarting it in %g s", slot.number, what, seconds)
         slot.has_ended = self._is_stopping
 
     def _count_timeout(self, slot: _Slot, held: _Held) -> None:
@@ -717,7 +718,7 @@ class _Pool:
             self._histories[held.log_id] = History(held.offset, kills, held.attempt, due_ms)
         else:
             self._suspects.append((held.log_id, held.offset))
-        _log.warning("worker %d: %s, attempt %d of %d", slot.number, text, held.attempt, self._job.max_attempts)
+        rarely.warning("worker %d: %s, attempt %d of %d", slot.number, text, held.attempt, self._job.max_attempts)
 
     def _count_kills(self, held: list[_Held]) -> str:
         """Count a worker's death against its in-flight records. Return text for the log."""

@@ -29,6 +29,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
+from kafkalite.log import Outage
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -68,6 +69,7 @@ class CommitQueue:
         self._batches: deque[PendingBatch] = deque()
         self._committing = ProcessLock("producer's commit")
         self._callbacks = Callbacks()
+        self._outage = Outage("committing a producer's records")
         lifecycle.register_lock(self.lock)
         lifecycle.register_lock(self._committing.threads)
 
@@ -214,6 +216,10 @@ class CommitQueue:
             batch.settle(offsets, error)
         for batch, _, _ in known:  # last: `flush` returns when they are gone
             self._batches.remove(batch)
+        if kept is not None:
+            self._outage.fail(kept)
+        elif known and failure is None:
+            self._outage.end()
         return kept
 
     def _keep_failed(self, batch: PendingBatch) -> None:

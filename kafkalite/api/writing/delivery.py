@@ -16,7 +16,7 @@ from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import OffsetRanges, Record, RecordMetadata
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -139,7 +139,7 @@ class Delivery(Generic[T]):
             try:
                 fn(self)
             except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
-                log().exception("a delivery's callback failed")
+                rarely.exception("a delivery's callback failed")
 
         self._pending.call_back(call)
 

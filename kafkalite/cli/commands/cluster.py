@@ -16,6 +16,7 @@ from kafkalite.cli.backup_options import MakeUploader, backup_options, last_uplo
 from kafkalite.cli.commands.serve import SecurityOptions, start_registry
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
+from kafkalite.log import Outage
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.host import Host
@@ -143,13 +144,15 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
     errors: list[Exception] = []
 
     def serve() -> None:
+        outage = Outage("starting the schema registry")
         while not is_stopping.wait(RETRY_SECONDS):
             with contextlib.ExitStack() as stack:
                 try:
                     start(stack)
+                    outage.end()
                 except Exception as error:  # noqa: BLE001  (the main thread raises it)
                     if isinstance(error, kafkalite.KafkaliteError) and error.retriable:
-                        output.print_message(f"the schema registry is waiting for the hosts: {error}")
+                        outage.fail(error)
                         continue
                     errors.append(error)
                     host.stop()

@@ -10,7 +10,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connection_config, open_store, store_or_url_argument
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 from kafkalite.system import signals
 
 
@@ -36,10 +36,8 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
 
     The page is reachable only from this machine, with the token in the printed URL. Press Ctrl-C to stop.
     """
-    try:
+    with Extra("the console", "console", error=CommandFailedError):
         from kafkalite.console.server import serve  # noqa: PLC0415  (it needs the extra)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("the console", "console", error)) from error
 
     def announce(address: str) -> None:
         output.print_message(f"{store} is shown at {address}\nPress Ctrl-C to stop")

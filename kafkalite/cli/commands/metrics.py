@@ -9,7 +9,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 
 PORT: Final = 9308
 """The port of kafka_exporter, so that existing scrape configurations work."""
@@ -33,13 +33,11 @@ def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: 
     The metrics reveal all topic and group names. If the store has users, a scrape therefore requires HTTP Basic
     authentication and, with ACLs, permission to describe the cluster. Remote clients then need TLS.
     """
-    try:
+    with Extra("the Prometheus exporter", "metrics", error=CommandFailedError):
         from prometheus_client import CollectorRegistry  # noqa: PLC0415  (it needs the extra)
 
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (as above)
         from kafkalite.server.http.metrics_server import serve_metrics  # noqa: PLC0415  (as above)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("the Prometheus exporter", "metrics", error)) from error
     with open_store(store) as opened:
         registry = CollectorRegistry()
         registry.register(StoreCollector(opened))

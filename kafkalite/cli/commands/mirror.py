@@ -19,6 +19,14 @@ from kafkalite.system import signals
 DRAW_SECONDS: Final = 0.5
 
 
+def _renames(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+    renames: dict[str, str] = {}
+    for old, _equals, new in (text.partition("=") for text in given):
+        if not old or not new or renames.setdefault(old, new) != new:
+            raise click.BadParameter(f"{old + _equals + new!r} is not valid: pass OLD=NEW, once for each topic")
+    return renames
+
+
 @click.command(
     cls=ServiceCommand,
     log_level="warning",
@@ -26,6 +34,7 @@ DRAW_SECONDS: Final = 0.5
         "kafkalite mirror shop.klite copy.klite",
         "kafkalite mirror shop.klite copy.klite --once",
         "kafkalite mirror shop.klite kafka://kafka-1:9092 -t 'orders-*' -x '*-test'",
+        "kafkalite mirror gateway.klite kafka://center:9092 --prefix berlin.",
     ),
 )
 @click.argument("source", metavar="FROM", type=click.Path())
@@ -41,6 +50,14 @@ DRAW_SECONDS: Final = 0.5
 )
 @click.option("-x", "--exclude", multiple=True, metavar="PATTERN", help="Topics to exclude. May be repeated.")
 @click.option(
+    "--rename", multiple=True, callback=_renames, metavar="OLD=NEW", help="Copy topic OLD to NEW. May be repeated."
+)
+@click.option("--prefix", default="", help="Text to put before the names of the topics that are not renamed.")
+@click.option("--name", default="", help="A permanent name for this mirror. Clones of one store need different names.")
+@click.option(
+    "--sync-settings", is_flag=True, help="Also change the settings and partition counts of topics that exist in TO."
+)
+@click.option(
     "--from-config", "source_config", type=click.File(), callback=read_settings, metavar="FILE",
     help="Connection settings for FROM, such as a login, one NAME=VALUE per line.",
 )  # fmt: skip
@@ -54,6 +71,10 @@ def mirror(
     once: bool,
     topics: tuple[str, ...],
     exclude: tuple[str, ...],
+    rename: dict[str, str],
+    prefix: str,
+    name: str,
+    sync_settings: bool,
     source_config: dict[str, str] | None,
     target_config: dict[str, str] | None,
 ) -> None:
@@ -61,8 +82,10 @@ def mirror(
 
     FROM and TO are a file, a directory, or a cluster: kafka://HOST:PORT.
 
-    Consumer groups resume in TO where they are in FROM. New topics, added partitions and changed settings are mirrored
-    too. Applications may use both stores. After an interruption, the same command resumes where it stopped.
+    Consumer groups resume in TO where they are in FROM. A topic that the mirror creates gets the settings that it has
+    in FROM. Several sources can write into one topic. Applications may use both stores.
+
+    After an interruption, the same command resumes where it stopped.
     """  # fmt: skip
     signals.terminate_like_ctrl_c()
     last = Status(0, 0)
@@ -75,6 +98,7 @@ def mirror(
 
         running = Mirror(
             source, target, topics or ("*",), exclude=exclude,
+            rename=rename, prefix=prefix, name=name, sync_settings=sync_settings,
             source_config=source_config, target_config=target_config, progress=on_progress,
         )  # fmt: skip
         with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):

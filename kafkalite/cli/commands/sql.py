@@ -23,7 +23,7 @@ from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.cli.sql_shell.session import SqlSession, Terminated
 from kafkalite.cli.sql_shell.text import Export, format_of, statements
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 from kafkalite.system.signals import STOPPING, TERMINATION, handling
 
 TERMINATED: Final = 128 + signal.SIGTERM
@@ -117,10 +117,8 @@ def _export(query: str | None, path: str) -> Export:
 
 
 def _run_shell(session: SqlSession) -> None:
-    try:
+    with Extra("the SQL shell", "cli", "prompt-toolkit", error=CommandFailedError):
         from kafkalite.cli.sql_shell.shell import Shell  # noqa: PLC0415  (scripts do not wait for prompt_toolkit)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("the SQL shell", "cli", error)) from error
     Shell(session).run()
 
 

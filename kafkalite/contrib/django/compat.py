@@ -3,13 +3,13 @@
 from importlib import import_module
 from typing import Any, Final
 
-from kafkalite.errors import missing_extra
+from kafkalite.extras import Extra
 
-try:
+with Extra("kafkalite.contrib.django", "django", "django", error=ModuleNotFoundError):
     PACKAGE: Final = "django.tasks" if import_module("django").VERSION >= (6,) else "django_tasks"
+_PROVIDER: Final = "django" if PACKAGE == "django.tasks" else "django-tasks"
+with Extra("kafkalite.contrib.django", "django", _PROVIDER, error=ModuleNotFoundError):
     tasks: Final[Any] = import_module(PACKAGE)
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(missing_extra("kafkalite.contrib.django", "django", error), name=error.name) from error
 
 base: Final[Any] = import_module(f"{PACKAGE}.base")
 exceptions: Final[Any] = import_module(f"{PACKAGE}.exceptions")

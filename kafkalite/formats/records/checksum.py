@@ -10,7 +10,7 @@ from typing import Final
 
 import xxhash
 
-from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.extras import Extra
 
 hash64 = xxhash.xxh3_64_intdigest
 MASK32: Final = 0xFFFF_FFFF
@@ -31,8 +31,6 @@ def batch_digest(fields: bytes, payload: bytes | memoryview) -> int:
 
 def crc32c(fields: bytes, payload: bytes | memoryview) -> int:
     """Kafka's CRC-32C of a magic-2 batch, attributes to end; needs the `wire` extra."""
-    try:
+    with Extra("support for Kafka clients", "wire", "crc32c"):
         import crc32c as library  # noqa: PLC0415  (an extra, needed for Kafka's own batches only)
-    except ImportError as error:
-        raise UnsupportedError(missing_extra("support for Kafka clients", "wire", error)) from error
     return library.crc32c(payload, library.crc32c(fields))

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from kafkalite.config import GIB, KIB, MIB
-from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError, missing_extra
+from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
+from kafkalite.extras import Extra
 
 NONE: Final = 0
 GZIP: Final = 1
@@ -130,10 +131,8 @@ def _gzip(payload: bytes | memoryview, limit: int) -> bytes:
 
 
 def _lz4(payload: bytes | memoryview, limit: int) -> bytes:
-    try:
+    with Extra("reading an LZ4 record batch", "wire", "lz4"):
         from lz4.frame import LZ4FrameDecompressor  # noqa: PLC0415  (an extra, needed for batches of Kafka clients only)
-    except ImportError as error:
-        raise UnsupportedError(missing_extra("reading an LZ4 record batch", "wire", error)) from error
     return _joined(limit, _pieces(LZ4FrameDecompressor, payload))
 
 
@@ -154,10 +153,8 @@ def _pieces(new: Callable[[], Any], payload: bytes | memoryview) -> Iterator[byt
 
 
 def _snappy(payload: bytes | memoryview, limit: int) -> bytes:
-    try:
+    with Extra("reading a Snappy record batch", "wire", "cramjam"):
         from cramjam import snappy  # noqa: PLC0415  (as above)
-    except ImportError as error:
-        raise UnsupportedError(missing_extra("reading a Snappy record batch", "wire", error)) from error
     blocks = _xerial_blocks(payload) if payload[: len(XERIAL_MAGIC)] == XERIAL_MAGIC else iter((payload,))
 
     def pieces() -> Iterator[bytes]:

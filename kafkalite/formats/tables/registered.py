@@ -9,6 +9,7 @@ The schemas are in the topic `_schemas` of the same store (see `registry.subject
 
 import json
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final, Literal
@@ -20,8 +21,8 @@ from kafkalite.errors import (
     StorePermissionError,
     UnknownTopicError,
     UnsupportedError,
-    missing_extra,
 )
+from kafkalite.extras import Extra
 from kafkalite.formats import decoded
 from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
 
@@ -126,10 +127,11 @@ class Schemas:
         referenced: dict[tuple[str, str, int], Any] = {}
         try:
             self._collect(registered, referenced)
-            return _PARSERS[kind](registered, [(name, each) for (name, _, _), each in referenced.items()])
-        except ModuleNotFoundError as error:
-            raise UnsupportedError(missing_extra(f"decoding {kind.title()}", "registry", error)) from error
-        except (UnreadableError, OSError, MemoryError):  # these may be temporary
+            with (
+                Extra(f"decoding {kind.title()}", "registry", *_PACKAGES[kind]) if kind in _PACKAGES else nullcontext()
+            ):
+                return _PARSERS[kind](registered, [(name, each) for (name, _, _), each in referenced.items()])
+        except (UnreadableError, UnsupportedError, OSError, MemoryError):  # these may be temporary
             raise
         except Exception as error:  # noqa: BLE001  (each parser has its own errors)
             return f"schema {schema_id} is not valid: {error}"
@@ -195,4 +197,5 @@ def _parse_protobuf(registered: Any, referenced: list[tuple[str, Any]]) -> Calla
     return lambda data: schema_at(values.read_path(data, HEADER_SIZE)[0])
 
 
+_PACKAGES: Final = {"AVRO": ["fastavro"], "PROTOBUF": ["protobuf", "grpcio-tools", "googleapis-common-protos"]}
 _PARSERS: Final = {"AVRO": _parse_avro, "JSON": _parse_json, "PROTOBUF": _parse_protobuf}

@@ -36,7 +36,7 @@ from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import memory_barrier
 from kafkalite.local.read import log_reader
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import KeyedRecord
@@ -153,7 +153,7 @@ class LocalMember:
         """Join again after the group has removed this member."""
         lost = self._names(self.positions)
         self.has_forfeited |= self.membership.is_held
-        log().warning(
+        rarely.warning(
             "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. If one "
             "record takes longer than max_poll_interval_ms=%d, raise that setting",
             self.group_id, self._config.settings["max_poll_interval_ms"],

@@ -31,7 +31,7 @@ from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import Fence, Gone
 from kafkalite.local.groups.step import StepResult, step
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
@@ -64,7 +64,7 @@ class HeartbeatService:
         self._peers: dict[str, tuple[int, set[str]]] = {}
         """By group: an epoch of the shared page, and the names of the members' files at that epoch."""
         self._last_round_ms = 0
-        self._guard = FailureGuard("maintaining group members")
+        self._guard = Outage("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
         lifecycle.reset_in_child(self._reset_in_child)
 
@@ -150,10 +150,10 @@ class HeartbeatService:
             if failure is not None:
                 raise failure
             is_idle = not needs_probes and all(map(_is_idle, members))
-        except Exception:  # the next round tries again
+            self._guard.end()
+        except Exception as error:  # noqa: BLE001  (the next round tries again)
             if self.engine.is_open:
-                with self._guard:
-                    raise
+                self._guard.fail(error)
         finally:
             if not is_idle:
                 self._resume()

@@ -19,7 +19,7 @@ from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
 from kafkalite.local.share_groups.state import PartitionScan, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, RecordSpan
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
 from kafkalite.storage.commit import InternalWrite
@@ -357,13 +357,13 @@ def report_archived(group_id: str, step: ShareStep) -> int:
     for key, letters in step.letters.items():
         for first, last, _ in (one for one in letters if not one[2]):
             what = f"offsets {first} to {last} of {_name(key)}"
-            log().error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
+            rarely.error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
     total = 0
     for key, archived in step.archived:
         count = archived.last - archived.first + 1
         total += count
         what = f"{count} records from offset {archived.first} of {_name(key)}"
-        log().warning("share group %r archived %s, after %d deliveries", group_id, what, archived.delivery_count)
+        rarely.warning("share group %r archived %s, after %d deliveries", group_id, what, archived.delivery_count)
     return total
 
 

@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicCollection
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.remote.failure import client_code, code_of, failure, translated
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -119,7 +119,7 @@ class KafkaCluster:
         `on_error` is called with the errors of its connections.
         """
         self.check_open()
-        own = {"logger": log(), "error_cb": on_error or self._record_error}
+        own = {"logger": rarely, "error_cb": on_error or self._record_error}
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
             client = kind(self._settings | own | overrides)

@@ -33,7 +33,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.log import log
+from kafkalite.log import log, rarely
 from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
 from kafkalite.remote.connection import MIN_TIMEOUT
 from kafkalite.remote.failure import client_code, code_of, failure
@@ -302,7 +302,7 @@ class KafkaMember:
                 if key not in self._moving:
                     self._ends[key] = event.offset()
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
-                log().warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
+                rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
             else:
                 self._error = self._error or _member_failure(error, self._name)
 
@@ -520,7 +520,7 @@ class KafkaMember:
             else:
                 self._write(self._writer, MemberOffsets(self, offsets), AUTO_COMMIT_SECONDS)
         except _TRANSIENT as error:
-            log().warning("group %r: an automatic commit failed: %s", self.group_id, error)
+            rarely.warning("group %r: an automatic commit failed: %s", self.group_id, error)
         self._next_commit = Deadline(self._config.settings["auto_commit_interval_ms"] / 1000)
 
     def commit_confirmed(self) -> bool:

@@ -1,7 +1,7 @@
 """SaslAuthenticate, versions 0 to 2: the messages by which a client logs in. A failure closes the connection."""
 
 from kafkalite.errors import AuthenticationError
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.protocol.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
@@ -24,7 +24,7 @@ async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> Sas
     try:
         reply = await login.answer(bytes(request.auth_bytes))
     except AuthenticationError as error:
-        log().warning("a client at %s could not log in", call.stream.transport.get_extra_info("peername"))
+        rarely.warning("a client at %s could not log in", call.stream.transport.get_extra_info("peername"))
         call.stream.end()
         return SaslAuthenticateResponse(error_code=code_of(error), error_message=str(error), auth_bytes=b"")
     return SaslAuthenticateResponse(

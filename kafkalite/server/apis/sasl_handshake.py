@@ -3,7 +3,7 @@
 Version 0, of clients before Kafka 1.0, would continue with messages without a header. It is refused.
 """
 
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
@@ -16,7 +16,9 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
     """Select the mechanism, or list the supported ones."""
     login = call.authentication
     if not await login.is_offered():
-        log().warning("a client tried to log in, but the store has no users: run `kafkalite user add`, or disable SASL")
+        rarely.warning(
+            "a client tried to log in, but the store has no users: run `kafkalite user add`, or disable SASL"
+        )
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, mechanisms=())
     if call.version == 0:
         return SaslHandshakeResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, mechanisms=login.mechanisms)

@@ -15,7 +15,7 @@ from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
 from kafkalite.local.groups.member import member_id_prefix
 from kafkalite.local.share_groups.membership import is_share_group
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.groups.admission import Admission, MemberKey, Peer
@@ -60,7 +60,7 @@ class ClassicGroups:
 
     def __init__(self, engine: Engine, initial_delay_ms: int = 0) -> None:
         self._engine = engine
-        self._guard = FailureGuard("checking the deadlines of a classic group")
+        self._guard = Outage("checking the deadlines of a classic group", is_shared=True)
         self._initial_delay_ms = initial_delay_ms
         self._groups: dict[str, ClassicGroup] = {}
         for record in engine.read(classic_log.classic_groups):

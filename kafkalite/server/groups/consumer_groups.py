@@ -40,7 +40,7 @@ from kafkalite.local.groups.state_machine import (
     GroupStateMachine,
     Partitions,
 )
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.protocol.error_codes import ErrorCode
@@ -167,7 +167,7 @@ class ConsumerGroups:
     def __init__(self, engine: Engine, session_timeout_ms: int) -> None:
         self._engine = engine
         self._session_timeout_ms = session_timeout_ms
-        self._guard = FailureGuard("removing a silent member of a consumer group")
+        self._guard = Outage("removing a silent member of a consumer group", is_shared=True)
         self._clients: dict[tuple[str, str], ClientMember] = {}
         self._away: dict[MemberKey, int] = {}
         """Static members that have left, and when their sessions expire."""

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.formats.codec.internal_records import check_group_id
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Peer
@@ -80,7 +80,7 @@ class GroupCoordinator:
             self.migration.resume()
         self._transactions = transactions
         self._threads = threads
-        self._guard = FailureGuard("checking the deadlines of groups and transactions")
+        self._guard = Outage("checking the deadlines of groups and transactions", is_shared=True)
         self._loop = asyncio.get_running_loop()
         self._ticking = self._loop.create_task(self._tick())
 

@@ -25,7 +25,7 @@ from kafkalite.local.groups.group_log import LoadedGroup, load
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.state_machine import NONE, ConsumerGroupMember, Partitions
 from kafkalite.local.groups.step import StepResult, step
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
@@ -64,7 +64,7 @@ class Migration:
         self._engine = engine
         self._classic = classic
         self._consumer = consumer
-        self._guard = FailureGuard("changing the type of a group")
+        self._guard = Outage("changing the type of a group", is_shared=True)
         self._interrupted: list[ClassicResponse] = []
         """The responses to requests that were waiting in upgraded groups. The next tick returns them."""
         self._abandoned: list[str] = []

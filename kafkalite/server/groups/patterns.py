@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from kafkalite.config import MIB
-from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.extras import Extra
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.system import clock
@@ -22,10 +22,8 @@ MAX_MATCH_SECONDS: Final = 1.0
 
 def compiled(pattern: str) -> Any:
     """Compile a pattern; raises `RefusalError` if it is not valid or too large."""
-    try:
+    with Extra("matching a client's pattern", "wire", "google-re2"):
         import re2  # noqa: PLC0415  (of an extra)
-    except ImportError as error:
-        raise UnsupportedError(missing_extra("matching a client's pattern", "wire", error)) from error
     if pattern.lower().count("\\p") > MAX_UNICODE_CLASSES:
         raise _refusal(pattern, f"has more than {MAX_UNICODE_CLASSES} Unicode classes: use fewer")
     options = re2.Options()

@@ -22,7 +22,7 @@ from kafkalite.errors import InvalidRequestError, KafkaliteError, StoreBusyError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Admission, MemberKey, Peer, subscription_bytes
@@ -286,7 +286,7 @@ class ShareGroups:
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
-        guard = FailureGuard("releasing the records of a share group's lost client")
+        guard = Outage("releasing the records of a share group's lost client", is_shared=True)
         while self._sessions:
             await asyncio.sleep(TICK_SECONDS)
             for key, session in list(self._sessions.items()):

@@ -10,7 +10,6 @@ or else the longest idle one. Passwords are hashed one at a time, and a correct 
 import base64
 import contextlib
 import hmac
-import logging
 import socket
 import ssl
 import threading
@@ -21,6 +20,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import ConfigError, KafkaliteError
+from kafkalite.log import log, rarely
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.server.http.gate import Gate
 from kafkalite.server.limits import descriptors
@@ -201,7 +201,7 @@ class Handler(BaseHTTPRequestHandler):
     """A connection. Subclasses define `answer`."""
 
     server: HttpServer
-    log = logging.getLogger("kafkalite")
+    log = rarely
     protocol_version = "HTTP/1.1"
     server_version = "kafkalite"
     sys_version = ""
@@ -314,7 +314,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002  (the standard library's name)
         """Log a request."""
-        self.log.debug(format, *args)
+        log().debug(format, *args)
 
 
 def _is_public(host: str) -> bool:

@@ -37,7 +37,7 @@ from kafkalite.local.transactions.state_machine import (
     refuse_fenced,
 )
 from kafkalite.local.transactions.transaction_log import decoded, open_transactions, read, step
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
@@ -60,7 +60,7 @@ class Transactions:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._guard = FailureGuard("aborting a transaction after its timeout")
+        self._guard = Outage("aborting a transaction after its timeout", is_shared=True)
         found = [one.name for one in engine.read(open_transactions)]
         self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
         """The ids that may have an open transaction, with their last record, both raw and decoded."""

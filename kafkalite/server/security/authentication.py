@@ -18,7 +18,8 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS
-from kafkalite.errors import AuthenticationError, UnsupportedError, missing_extra
+from kafkalite.errors import AuthenticationError
+from kafkalite.extras import Extra
 from kafkalite.server.broker import Broker
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.security.authorizer import ClientIdentity
@@ -108,10 +109,8 @@ class Authentication:
         return self._succeed(b"")
 
     def _answer_scram(self, message: bytes) -> bytes:
-        try:
+        with Extra("SCRAM authentication", "wire", "scramp"):
             from scramp import ScramException, ScramMechanism  # noqa: PLC0415  (of an extra, and slow to import)
-        except ImportError as error:
-            raise UnsupportedError(missing_extra("SCRAM authentication", "wire", error)) from error
         try:
             if self._scram is None:
                 self._scram = ScramMechanism(self._mechanism).make_server(self._credential)

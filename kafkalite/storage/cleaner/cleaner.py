@@ -53,7 +53,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
-from kafkalite.log import log
+from kafkalite.log import ERROR, WARNING, log
 from kafkalite.model import CompactReport, Progress
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -103,6 +103,7 @@ class Cleaner:
         self._groups = groups
         self.has_deferred = False
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
+        self._outage = Outage("cleaning")
         self._warned: set[tuple[str, str]] = set()
         self.cleaned_ms = 0
         """When this process last began a cleaning that it completed."""
@@ -235,13 +236,14 @@ class Cleaner:
     def _logged(self, engine: Engine) -> Iterator[None]:
         try:
             yield
+            self._outage.end()
         except (StoreBusyError, ClosedError):
             pass
         except (KafkaliteError, OSError) as error:
-            log().warning("%s could not be cleaned: %s", engine.place.path, str(error))
-        except Exception:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned again)
+            self._outage.record(WARNING, f"{engine.place.path} could not be cleaned: {error}")
+        except Exception as error:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned)
             if engine.is_open:  # closing releases the shared page under a cleaning in progress
-                log().exception("%s could not be cleaned", engine.place.path)
+                self._outage.record(ERROR, f"{engine.place.path} could not be cleaned", error)
 
     # The steps
 

@@ -29,7 +29,7 @@ import msgpack
 from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, StoreBusyError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, native
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.model import Progress
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
@@ -95,7 +95,7 @@ class Purge:
         """Do a replica's part."""
         self._finish(progress_of(self._engine)[0], Deadline(0))
         for problem in self.problems:
-            log().warning("%s is not purged yet: %s", self._engine.place.path, problem)
+            rarely.warning("%s is not purged yet: %s", self._engine.place.path, problem)
 
     # The journal
 

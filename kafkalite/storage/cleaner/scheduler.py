@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
-from kafkalite.log import FailureGuard
+from kafkalite.log import Outage
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -43,7 +43,7 @@ class CleanerScheduler:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = FailureGuard(f"starting to clean {engine.place.path}")
+        self._guard = Outage(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
         self._groups: Groups | None = None
         """None until the scheduler is started."""

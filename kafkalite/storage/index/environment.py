@@ -31,7 +31,7 @@ import lmdb
 
 from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.system import disk, lifecycle
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
@@ -127,7 +127,7 @@ class _Environment:
         try:
             return self._readers.holding(WARN_AFTER, call, *arguments)
         except StoreBusyError as error:
-            log().warning("%s", str(error))
+            rarely.warning("%s", str(error))
         return self._readers.holding(None, call, *arguments)
 
     def begin(self, db: None = None, parent: None = None, write: bool = False) -> lmdb.Transaction:

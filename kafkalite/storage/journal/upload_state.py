@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.errors import StorePermissionError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import log
+from kafkalite.log import rarely
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import clock, disk
@@ -87,7 +87,7 @@ def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room
         if sum(dead[number] for number in needed) <= most:
             kept.update(needed)
         else:
-            log().warning(
+            rarely.warning(
                 "a continuous backup of %s lags so far that more than %d bytes of deleted records were kept for it. "
                 "They are freed, and it will need a new snapshot. If that backup is no longer used, delete %s",
                 place.path, most, path,

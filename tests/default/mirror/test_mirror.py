@@ -83,7 +83,7 @@ def test_records_settings_and_groups_follow(shop: kafkalite.Store, copy: kafkali
     shop.topic("orders").alter(partitions=4, cleanup_policy="compact,delete", message_timestamp_type="LogAppendTime")
     shop.topic("orders").append(b"new", key=b"1", partition=3)
     shop.topic("users").append(b"alice")
-    assert Mirror(shop.path, copy.path).run(until="end") == (3, 0)
+    assert Mirror(shop.path, copy.path, sync_settings=True).run(until="end") == (3, 0)
     assert rows(copy) == rows(shop)
     settings = copy.topic("orders").settings
     assert (settings["cleanup_policy"], settings["message_timestamp_type"]) == ("compact,delete", "CreateTime")
@@ -265,7 +265,8 @@ def test_a_full_target_is_waited_for(
     mirroring = Mirror(shop.path, copy.path, progress=end)
     with caplog.at_level(logging.WARNING):
         assert mirroring.run().records == 101
-    assert "the disk is full. Trying again" in caplog.text
+    begin, end_ = (one for one in caplog.messages if one.startswith("mirroring"))
+    assert (begin.endswith("the disk is full"), end_.startswith("mirroring works again")) == (True, True)
     assert rows(copy) == rows(shop)
 
 

@@ -12,7 +12,7 @@ import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
@@ -129,7 +129,11 @@ def test_unusual_records_are_copied_into_and_out_of_a_served_store(open_store: O
         hub.topic(name, max_message_bytes=1000)
     with kafkalite.serve(hub, port=0) as server:
         url = f"kafka://{server.bootstrap}"
-        assert Mirror(shop.path, url).run(until="end").lag == 0
+        with pytest.raises(TopicSettingsError, match=r"needs max_message_bytes=.*--sync-settings"):
+            Mirror(shop.path, url, ["t"]).run(until="end")
+        assert hub.topic("t").settings["max_message_bytes"] == 1000
+        assert Mirror(shop.path, url, ["large"]).run(until="end").lag == 0  # it creates this one
+        assert Mirror(shop.path, url, sync_settings=True).run(until="end").lag == 0
         assert hub.topic("t").settings["cleanup_policy"] == "compact"
     OpenTransaction(hub, "small")
     with kafkalite.serve(hub, port=0) as server:

@@ -33,6 +33,19 @@ def test_once_copies_the_chosen_topics_and_ends(shop: Path, tmp_path: Path) -> N
         assert "users" not in store.topics()
 
 
+def test_topics_are_renamed_and_settings_follow_on_request(shop: Path, tmp_path: Path) -> None:
+    copy = tmp_path / "copy.klite"
+    command = ["mirror", str(shop), str(copy), "--once", "--rename", "users=people", "--prefix", "a.", "--name", "a"]
+    with kafkalite.connect(copy) as store:
+        people = store.topic("people", retention_ms=10**12)
+        for flags, retention_ms in (([], 10**12), (["--sync-settings"], -1)):
+            assert CliRunner().invoke(cli, [*command, *flags]).exit_code == 0
+            assert people.settings["retention_ms"] == retention_ms
+    assert (values(copy, "a.orders"), values(copy, "people")) == ([b"1", b"2", b"3"], [b"alice"])
+    for rename in ("orders", "orders=", "users=other"):
+        assert CliRunner().invoke(cli, [*command, "--rename", rename]).exit_code == 2
+
+
 def test_errors_are_one_line(shop: Path) -> None:
     result = CliRunner().invoke(cli, ["mirror", str(shop), str(shop)])
     assert result.exit_code == 1
