@@ -291,7 +291,8 @@ def _no_hook_is_left() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _no_message_was_logged_before() -> None:
+def _no_repeated_message_is_left() -> Iterator[None]:
+    yield
     end_repeated()
 
 

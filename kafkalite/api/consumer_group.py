@@ -57,7 +57,7 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
-from kafkalite.log import rarely
+from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, TopicPartition
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout

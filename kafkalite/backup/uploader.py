@@ -20,7 +20,7 @@ from kafkalite.errors import (
     StoreGoneError,
     StoreVersionError,
 )
-from kafkalite.log import log
+from kafkalite.log import Outage, log
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 

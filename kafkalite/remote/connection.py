@@ -25,6 +25,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.codec.fields import Struct
 from kafkalite.formats.codec.message import decode, encode
+from kafkalite.log import Outage
 from kafkalite.protocol.api import Api
 from kafkalite.protocol.apis.admin import ADMIN
 from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest

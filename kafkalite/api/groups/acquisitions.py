@@ -31,7 +31,7 @@ from kafkalite.backend import (
 )
 from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError, KafkaliteError
 from kafkalite.formats.records.dead_letter import undecodable
-from kafkalite.log import rarely
+from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline

@@ -53,7 +53,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
-from kafkalite.log import ERROR, WARNING, log
+from kafkalite.log import ERROR, WARNING, Outage, log
 from kafkalite.model import CompactReport, Progress
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG

@@ -32,7 +32,8 @@ MIRROR = """
 import logging, sys
 from kafkalite.mirror import Mirror
 logging.basicConfig(filename=sys.argv[3], format="%(asctime)s %(process)d %(message)s")
-Mirror(sys.argv[1], sys.argv[2], rename={"sensors": "readings"}, progress=lambda one: print(one.records, flush=True)).run()
+show = lambda status: print(status.records, flush=True)
+Mirror(sys.argv[1], sys.argv[2], rename={"sensors": "readings"}, progress=show).run()
 """
 
 
