@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicCollection
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
-from kafkalite.log import rarely
+from kafkalite.log import Outage, rarely
 from kafkalite.remote.failure import client_code, code_of, failure, translated
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -90,6 +90,7 @@ class KafkaCluster:
     def __init__(self, target: str, settings: Mapping[str, Any]) -> None:
         self.name = target
         self.is_open = True
+        self.outage = Outage(f"reaching {target}")
         self.cluster_id = ""
         self.is_kafkalite = False
         self.offers_consumer_protocol = False
@@ -241,14 +242,17 @@ class KafkaCluster:
             elapsed = clock.monotonic() - started
             try:
                 return attempt(max(FIRST_TRY_SECONDS, min(elapsed, CALL_SECONDS - elapsed)))
-            except KafkaTimeoutError:
+            except KafkaTimeoutError as error:
                 if clock.monotonic() - started > FIRST_TRY_SECONDS / 2:
+                    self.outage.fail(error)
                     self._renew_admin()
                 else:
                     self._brokers()
                 raise
 
-        return self.until(once, KafkaTimeoutError)
+        result = self.until(once, KafkaTimeoutError)
+        self.outage.end()
+        return result
 
     def metadata(self, seconds: float = CALL_SECONDS) -> Any:
         """Return the brokers that are online, and all topics with their partitions."""

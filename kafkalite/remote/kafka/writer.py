@@ -40,6 +40,8 @@ from kafkalite.system.clock import Deadline
 
 POLL_SECONDS: Final = 0.002
 """The longest single wait for delivery reports. Another thread's records may keep the client busy."""
+STALL_SECONDS: Final = 5.0
+"""The wait for delivery reports after which an outage is logged. The client retries by itself."""
 MAX_MESSAGE_BYTES: Final = 1_000_000_000
 """The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
 TRANSACTION_TIMEOUT_MS: Final = 60_000
@@ -95,6 +97,7 @@ class _Client:
         if transactional_id is not None:
             client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
         self.producer = cluster.client(ProducerClient, **client_settings)
+        self._outage = cluster.outage
         self.forks = lifecycle.forks
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
@@ -159,9 +162,15 @@ class _Client:
         return None
 
     def _wait(self, appends: Sequence[_Sent]) -> None:
+        stall = Deadline(STALL_SECONDS)
         for sent in appends:
             while not sent.is_done():
                 self._poll()
+                if stall.passed():
+                    stall = Deadline(STALL_SECONDS)
+                    self._outage.fail(f"records were not acknowledged within {STALL_SECONDS:g} s")
+            if sent.offsets:
+                self._outage.end()
 
     def _poll(self) -> None:
         try:

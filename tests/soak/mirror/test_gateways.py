@@ -93,6 +93,7 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         time.sleep(1)
         before = description(bootstrap)
         mirrors = {site: start_mirror(site) for site in paths}
+        outages = [75, 130, *(draw.uniform(3, 15) for _ in range(4))]  # Kafka aborts a transaction after 60 s
         for fault in FAULTS:
             wait_for_records()
             time.sleep(draw.random())
@@ -102,7 +103,7 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
                 mirrors[site] = start_mirror(site)
                 continue
             os.kill(broker.pid, signal.SIGKILL if fault == "kill the broker" else signal.SIGSTOP)
-            time.sleep(draw.uniform(3, 15))
+            time.sleep(outages.pop())
             if fault == "kill the broker":
                 broker = stack.enter_context(running(command, port, tmp_path / "broker.log"))
             else:

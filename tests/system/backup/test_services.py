@@ -156,7 +156,7 @@ def test_an_uploader_starts_while_the_bucket_is_down(
     use_endpoint(monkeypatch, free_ports())
     with kafkalite.connect(tmp_path / "shop.klite") as store:
         with Uploader(store, "s3://b/shop") as uploader:
-            until(lambda: "the backup is behind" in caplog.text)
+            until(lambda: "will be tried again" in caplog.text)
             assert uploader.error is None
             assert store.admin.stats().backup_lag_bytes
             uploader.close(None)
