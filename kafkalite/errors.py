@@ -489,14 +489,6 @@ ERRORS: tuple[type[KafkaliteError], ...] = tuple(
 __all__ += [row.__name__ for row in ERRORS]
 
 
-def missing_extra(feature: str, extra: str, error: ImportError) -> str:
-    """Return the error message for a feature whose optional dependency failed to import.
-
-    kafkalite is not on PyPI, so the command installs from a checkout, as in `docs/installation.md`.
-    """
-    return f"{feature} requires the '{extra}' extra ({error}): run pip install '.[{extra}]' in your kafkalite checkout"
-
-
 def text_of(what: object, max_length: int = 4096) -> str:
     """Return the text of a user's exception so that it can be stored: shortened, and without lone surrogates."""
     try:

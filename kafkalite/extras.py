@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from kafkalite.errors import UnsupportedError, missing_extra
+from kafkalite.errors import UnsupportedError
 
 MIN_VERSIONS: Final = {
     "cli": {"click": "8.1", "rich-click": "1.8", "rich": "13.9", "prompt-toolkit": "3.0.43"},
@@ -48,7 +48,10 @@ class Extra:
         cause = self._too_old() or error  # an old package may fail in any way while it is imported
         if not isinstance(cause, ImportError):
             return
-        failure = self._error(missing_extra(self._feature, self._extra, cause))
+        failure = self._error(  # kafkalite is not on PyPI, so the command installs from a checkout
+            f"{self._feature} requires the '{self._extra}' extra ({cause}): run pip install '.[{self._extra}]' in your "
+            "kafkalite checkout"
+        )
         if isinstance(failure, ImportError):
             failure.name = cause.name
         raise failure from error

@@ -25,7 +25,7 @@ MIN_INTERVAL_SECONDS: Final = 60.0
 MAX_INTERVAL_SECONDS: Final = 3600.0
 MAX_LINES: Final = 12
 """Lines of one outage or message in an interval, however much their texts differ."""
-MAX_SIMILAR: Final = 3
+MAX_SIMILAR: Final = 5
 """Lines of a repeated message in its first interval that differ only in numbers."""
 _NO_DIGITS: Final = dict.fromkeys(b"0123456789")
 

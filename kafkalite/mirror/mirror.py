@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import accumulate
-from time import monotonic
+from time import monotonic, time
 from typing import Final, Literal, NamedTuple
 
 from kafkalite import KafkaliteError, OutcomeUnknownError, Store, Transaction, connect
@@ -60,6 +60,8 @@ RETRY_SECONDS: Final = 5.0
 """How long the mirror waits after a transient error."""
 LATE_CLAIM_SECONDS: Final = 300.0
 """How long a claim of the transactional id that timed out may still arrive, and fence the next session."""
+STALL_SECONDS: Final = 55.0
+"""After a stall this long, the mirror may be fenced by Kafka itself, which aborts a transaction after 60 seconds."""
 MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
 """Transient once the mirror has started: a store may come back, and a deleted copy is created again."""
 
@@ -164,6 +166,8 @@ class Mirror:
         self._stop = threading.Event()
         self._status = Status(0, 0)
         self._outage = Outage("mirroring", log.name)
+        self._active_at = 0.0
+        """When the last poll or commit ended, by the wall clock, which also advances while a machine is suspended."""
 
     def stop(self) -> None:
         """Make `run` return after the current commit. Safe to call from any thread or from a signal handler."""
@@ -191,7 +195,7 @@ class Mirror:
         has_started = False
         late_claims: list[float] = []
         while not self._stop.is_set():
-            session = None
+            session, self._active_at = None, time()
             try:
                 with ExitStack() as stack:
                     config, target_config = self._configs
@@ -208,6 +212,9 @@ class Mirror:
             except ProducerFencedError as error:
                 if late_claims and monotonic() - late_claims.pop() < LATE_CLAIM_SECONDS:
                     continue  # it may have fenced itself
+                if until is None and time() - self._active_at > STALL_SECONDS:
+                    self._outage.fail("its transaction has timed out")
+                    continue
                 raise ProducerFencedError(
                     f"another mirror of {self._source} to {self._target} has started, and has taken over from this "
                     "one. If the sources are clones of one store, give each mirror its own name= (--name)"
@@ -224,6 +231,7 @@ class Mirror:
 
     def _report(self, records: int, lag: int) -> None:
         self._outage.end()
+        self._active_at = time()
         self._status = Status(self._status.records + records, lag)
         self._progress(self._status)
 

@@ -106,7 +106,7 @@ def test_omitted_lines_are_counted_and_logged_at_debug(time: Time, caplog: pytes
         for number in range(50):
             rarely.warning("record %d", number)
             time.advance(1)
-    assert [one.levelname for one in caplog.records] == ["WARNING"] * 3 + ["DEBUG"] * 47
+    assert [one.levelname for one in caplog.records] == ["WARNING"] * 5 + ["DEBUG"] * 45
     caplog.clear()
     time.advance(58)
     assert not caplog.records
@@ -125,7 +125,7 @@ def test_rejected_share_records(open_store: OpenStore, caplog: pytest.LogCapture
             queue.reject(record)
             queue.commit()
     log.end_repeated()
-    assert len(caplog.records) == 4
+    assert len(caplog.records) == 6
     assert "100 times" in caplog.messages[-1]
 
 

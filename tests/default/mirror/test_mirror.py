@@ -1,6 +1,7 @@
 """Mirror: every record once and in order, whatever happens in between."""
 
 import logging
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -284,6 +285,24 @@ def test_an_open_transaction_of_a_kafka_client_is_copied_when_it_ends(
     client.end(control.COMMIT)
     assert Mirror(shop.path, copy.path).run(until="end") == (2, 0)
     assert [one.value for one in copy.topic("orders").read()] == [b"0", b"1", b"2"]
+
+
+def test_a_mirror_that_is_fenced_after_a_stall_continues(
+    shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Apache Kafka fences the producer of a transaction that an outage has kept open for a minute."""
+    commit, later = mirror.MirrorSession._commit, time.time() + 3600
+
+    def stalling(session: mirror.MirrorSession, records: mirror.MirrorCommit) -> int:
+        monkeypatch.setattr(mirror.MirrorSession, "_commit", commit)
+        monkeypatch.setattr(mirror, "time", lambda: later)
+        copy.producer(transactional_id=f"kafkalite-mirror-{shop.admin.cluster_id}").close()
+        return commit(session, records)
+
+    monkeypatch.setattr(mirror.MirrorSession, "_commit", stalling)
+    mirroring = Mirror(shop.path, copy.path, progress=lambda status: status.lag or mirroring.stop())
+    mirroring.run()
+    assert rows(copy) == rows(shop)
 
 
 def test_a_mirror_that_its_own_late_claim_fences_continues(

@@ -6,6 +6,7 @@ import logging
 import pytest
 
 import kafkalite
+from kafkalite.log import end_repeated
 from kafkalite.registry import Registry
 from kafkalite.registry.subjects import RegistryState
 from tests.default.registry.test_server import call
@@ -67,6 +68,7 @@ def test_foreign_records_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     values = [b"5", b"{}", b'{"id": "x", "schema": "5", "version": 1}', b'{"id": 1, "schema": 5, "version": 1}']
     with caplog.at_level(logging.WARNING, "kafkalite.registry"):
         for key, value in [*((key, b"{}") for key in keys), *((good, value) for value in values)]:
+            end_repeated()
             caplog.clear()
             subjects.apply(key, value)
             assert len(caplog.records) == 1

@@ -19,6 +19,7 @@ from scramp import ScramClient
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
+from kafkalite.log import MAX_SIMILAR
 from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.protocol.apis.fetch import FETCH
 from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
@@ -286,7 +287,8 @@ def test_hostile_bytes_get_the_same_answer(guarded: kafkalite.Server, caplog: py
             assert is_closed(client)
 
     is_refused()
-    assert {record.levelname for record in caplog.records} == {"WARNING"}
+    assert all("could not log in" in message for message in caplog.messages)
+    assert [record.levelname for record in caplog.records].count("WARNING") >= MAX_SIMILAR  # the others are DEBUG
 
 
 def test_no_secret_is_logged(guarded: kafkalite.Server, caplog: pytest.LogCaptureFixture) -> None:
