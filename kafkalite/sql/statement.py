@@ -19,6 +19,7 @@ from typing import Final, Literal, NamedTuple, NoReturn
 import duckdb
 
 from kafkalite.errors import QueryError, UnsupportedError
+from kafkalite.sql.ksql import check_tokens
 from kafkalite.sql.window import DAY_MS, Window
 
 Parameters = Sequence[object] | Mapping[str, object]
@@ -115,6 +116,7 @@ def unquoted(text: str) -> str:
 def parse_statement(query: str) -> Statement | None:
     """Parse a statement, or return None if it is DuckDB's to parse. Raises `QueryError`, `UnsupportedError`."""
     parser = _Parser(query)
+    check_tokens([token.text for token in tokenize(query)])
     for words, alternative in ALTERNATIVES.items():
         if parser.accept(words):
             raise UnsupportedError(f"{words} is not supported: {alternative}")
@@ -207,9 +209,9 @@ class _Parser:
         options: dict[str, str] = {}
         if self.accept("WITH ("):
             while True:
-                name = self._value("the name of an option").lower()
-                self._expect("=")
-                options[name] = self._value(f"a value for {name}")
+                name = self._value("the name of an option").lower().replace(".", "_")
+                sign = "-" * (self._expect("= -", "=-", "=") != "=")
+                options[name] = sign + self._value(f"a value for {name}")
                 if self._expect(",", ")") == ")":
                     break
         return options
@@ -299,7 +301,7 @@ class _Parser:
             self._expect(", ADVANCE BY")
             advance_ms = self._duration_ms()
         if self.accept(", RETENTION"):
-            raise UnsupportedError("RETENTION is not supported: set retention_ms on the target topic")
+            raise UnsupportedError("RETENTION is not supported: use WITH (retention_ms = …) for the target topic")
         grace_ms = self._duration_ms() if self.accept(", GRACE PERIOD") else 0 if is_final else DAY_MS
         self._expect(")")
         if not 0 < advance_ms <= size_ms <= advance_ms * MAX_OVERLAP:
