@@ -22,7 +22,8 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, connect, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
-from kafkalite.errors import ClosedError, missing_extra
+from kafkalite.errors import ClosedError
+from kafkalite.extras import Extra
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
@@ -153,10 +154,8 @@ def _send_tables(
     *,
     quiet: bool,
 ) -> None:
-    try:
+    with Extra("reading a table", "sql", "pyarrow", error=CommandFailedError):
         from kafkalite.cli import table_files  # noqa: PLC0415  (it needs the extra)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(missing_extra("reading a table", "sql", error)) from error
     for name, form in files:
         started = perf_counter()
         rows = output.plural(table_files.append(topic, name, form, key, timestamp), "row")
