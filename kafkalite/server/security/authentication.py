@@ -98,7 +98,7 @@ class Authentication:
                 raise ValueError("no mechanism was chosen")
             return await self._check_password(message) if self._mechanism == PLAIN else self._answer_scram(message)
         except ValueError:
-            log().warning("a client at %s could not log in", self._stream.transport.get_extra_info("peername"))
+            rarely.warning("a client at %s could not log in", self._stream.transport.get_extra_info("peername"))
             self.mechanisms, self._mechanism = [], ""
             raise AuthenticationError(
                 "the user name or the password is wrong: check sasl.username and sasl.password; on the server, "
