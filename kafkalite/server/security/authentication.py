@@ -20,6 +20,7 @@ from typing import Any, Final
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS
 from kafkalite.errors import AuthenticationError
 from kafkalite.extras import Extra
+from kafkalite.log import rarely
 from kafkalite.server.broker import Broker
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.security.authorizer import ClientIdentity
