@@ -2,14 +2,22 @@
 
 import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from kafkalite import Store, config
-from kafkalite.errors import ConfigError, GroupNotFoundError, QueryError, UnknownTopicError, UnsupportedError
+from kafkalite.errors import (
+    ConfigError,
+    GroupNotFoundError,
+    ProducerFencedError,
+    QueryError,
+    UnknownTopicError,
+    UnsupportedError,
+)
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
@@ -25,6 +33,9 @@ from kafkalite.sql.statement import Create, Drop, Parameters, Select
 from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
 
 POLICIES: Final = ("raise", "skip", "dead_letter")
+T = TypeVar("T")
+
+MAX_CLAIMS: Final = 5
 QUERY_OPTIONS: Final = ("on_error", "dead_letter")
 QUERY_ID: Final = re.compile(r"[A-Za-z0-9._-]+")
 DEAD_LETTER_HEADER_BYTES: Final = 8192
@@ -120,6 +131,9 @@ class Creation:
 
     def execute(self) -> str:
         """Store the definition, and return a message. Afterwards `definition` is the one that the store has."""
+        return _despite_runners(self._execute)
+
+    def _execute(self) -> str:
         store, name = self._store, self.definition.name
         store.producer().close()  # raises if the store is read-only
         before = Catalog(store)
@@ -206,7 +220,8 @@ class Creation:
         if kind == "INSERT" or target is None or not any(offset_ranges(target).values()):
             return False
         entry = current.columns(target)
-        if entry is None or entry["fixed"] or any(one.target == target.name for one in current.queries.values()):
+        is_result = entry is not None and not entry["fixed"] and not entry["imported"]
+        if not is_result or any(one.target == target.name for one in current.queries.values()):
             raise QueryError(f"the topic {target.name!r} already has records: choose another name, or use INSERT INTO")
         return kind == "TABLE"
 
@@ -308,6 +323,14 @@ def _existing(store: Store, name: str) -> RawTopic | None:
         return None
 
 
+def _despite_runners(change: Callable[[], T]) -> T:
+    """Repeat a change whose claim was taken over, as by a runner that starts or retries the query."""
+    for _ in range(MAX_CLAIMS - 1):
+        with suppress(ProducerFencedError):
+            return change()
+    return change()
+
+
 def _write(store: Store, claim: QueryClaim, records: Mapping[bytes, bytes | None]) -> None:
     topic = catalog.catalog_topic(store)
     with claim.transaction() as transaction:
@@ -374,7 +397,9 @@ def drop(store: Store, statement: Drop) -> str:
         for one in current.queries.values():
             if topic.name in one.sources and one not in dropped:
                 raise QueryError(f'the query {one.name!r} reads {topic.name!r}: first run DROP QUERY "{one.name}"')
-    done = [f"Dropped the query {one.name}." for one in dropped if _drop_query(store, one.name)]
+    done = [
+        f"Dropped the query {one.name}." for one in dropped if _despite_runners(partial(_drop_query, store, one.name))
+    ]
     if topic is not None and (is_declared or (statement.deletes_topic and current.columns(topic))):
         catalog.catalog_topic(store).append(None, key=KEY_PREFIX + topic.name.encode())
         done += [f"Dropped the columns of {topic.name}."] * is_declared

@@ -96,11 +96,11 @@ class TableRows:
         found = declared.read_declaration(store, topic.name, topic.topic_id)
         known = {} if found is None else found.types
         types = known | {name: _sql_type(kind) for name, kind in self._types.items() if known.get(name, NULL) == NULL}
-        if types != known and not (found and found.fixed):
-            record = msgspec.json.encode(declared.Declaration(topic.topic_id, types, fixed=False))
+        wanted = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
+        if found != wanted and not (found and found.fixed):
             with suppress(StorePermissionError):
                 catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
-                catalog.append(record, key=declared.KEY_PREFIX + topic.name.encode())
+                catalog.append(msgspec.json.encode(wanted), key=declared.KEY_PREFIX + topic.name.encode())
 
 
 def _sql_type(kind: pa.DataType) -> str:

@@ -67,12 +67,14 @@ _SPELLINGS: Final = {
 _INFERRED: Final = {kind.name: kind for kind in (kinds.UNKNOWN, kinds.SMALL_INTEGER, kinds.DOUBLE, kinds.TEXT)}
 
 
-class Declaration(msgspec.Struct):
+class Declaration(msgspec.Struct, omit_defaults=True):
     """The stored column types of a topic."""
 
     topic_id: str
     types: dict[str, str]
     fixed: bool
+    imported: bool = False
+    """Whether `append_table` has written to the topic. Otherwise, starting types are those of a query's results."""
 
 
 def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaration | None:

@@ -81,6 +81,15 @@ def test_a_declaration_is_kept(store: kafkalite.Store) -> None:
     assert [(row["n"], "other" in row.columns) for row in store.sql("SELECT * FROM t")] == [("1", False)]
 
 
+@pytest.mark.parametrize("kind", ["STREAM", "TABLE"])
+def test_a_query_does_not_take_the_rows_for_its_own(store: kafkalite.Store, kind: str) -> None:
+    store.topic("source").append_table(pa.table({"n": [1]}))
+    target = store.topic("t", cleanup_policy="compact" if kind == "TABLE" else "delete")
+    target.append_table(pa.table({"n": [2]}), key="n")
+    with pytest.raises(kafkalite.QueryError, match="already has records"):
+        store.sql(f"CREATE {kind} t AS SELECT n FROM source {'GROUP BY n' * (kind == 'TABLE')}")
+
+
 @dataclass
 class Flight:
     number: int

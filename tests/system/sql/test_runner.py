@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite.errors import QueryError
+from kafkalite.sql import catalog
 
 pytest.importorskip("duckdb")
 
@@ -41,6 +43,26 @@ def test_it_follows_create_replace_and_drop(store: kafkalite.Store) -> None:
         add(store, "3")
         wait_for(store, "other", [0] * 4)
     assert len(values(store, "out")) == 2
+
+
+@pytest.mark.parametrize(
+    ("statement", "left"), [("CREATE OR REPLACE STREAM out AS SELECT 2 AS n FROM orders", 1), ("DROP QUERY out", 0)]
+)
+def test_a_runner_that_starts_does_not_fail_a_statement(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, statement: str, left: int
+) -> None:
+    store.sql("CREATE STREAM out AS SELECT 1 AS n FROM orders")
+
+    def start_runner(store: kafkalite.Store) -> Any:
+        monkeypatch.undo()
+        QueryRunner(store).run(until="end")
+        return catalog.catalog_topic(store)
+
+    monkeypatch.setattr(catalog, "catalog_topic", start_runner)
+    store.sql(statement)
+    add(store, "2")
+    QueryRunner(store).run(until="end")
+    assert values(store, "out") == [{"n": 1}, *[{"n": 2}] * left]
 
 
 def test_a_runner_takes_over_from_one_that_has_stopped(
