@@ -26,11 +26,15 @@ def plain(value: Any) -> Any:
     return value
 
 
+def _plain_item(value: Any) -> Any:
+    return list(map(_plain_item, value)) if type(value) is list else plain(value)
+
+
 def plain_parts(value: Any) -> Any:
     """Like `plain`, but also convert the items of a dict or a tuple."""
     if type(value) is dict:
-        return {plain_parts(key): plain(part) for key, part in value.items()}
-    return tuple.__new__(type(value), map(plain, value)) if isinstance(value, tuple) else plain(value)
+        return {plain_parts(key): _plain_item(part) for key, part in value.items()}
+    return tuple.__new__(type(value), map(_plain_item, value)) if isinstance(value, tuple) else plain(value)
 
 
 @functools.lru_cache(maxsize=1024)

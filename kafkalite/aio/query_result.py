@@ -59,6 +59,9 @@ class QueryResult(AsyncIterator[sync.Row]):
     def __repr__(self) -> str:
         return f"<aio.QueryResult with {', '.join(self.columns)}>"  # fetching rows would block the event loop
 
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self._result.__arrow_c_stream__(requested_schema)  # blocks; `append_table` calls it in a thread
+
     arrow = in_own_thread(sync.QueryResult.arrow)
     df = in_own_thread(sync.QueryResult.df)
     pl = in_own_thread(sync.QueryResult.pl)

@@ -4,13 +4,15 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, cast, overload
 
 from kafkalite.api.display import Preview, counted
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
 
 if TYPE_CHECKING:
+    from types import GeneratorType
+
     import pandas as pd
     import polars as pl
     import pyarrow as pa
@@ -127,7 +129,7 @@ class QueryResult(Iterator[Row]):
         self.is_endless = source.is_endless
         self.may_retract = source.may_retract
         self._source = source
-        self._rows = _named_rows(source)
+        self._rows = cast("GeneratorType[Row, None, None]", _named_rows(source))
 
     @property
     def columns(self) -> tuple[str, ...]:
@@ -160,7 +162,8 @@ class QueryResult(Iterator[Row]):
         except KafkaliteError as error:
             return Preview((), (), f"<QueryResult: {error!r}>")
         count = counted(len(rows), "row") if len(rows) <= SHOWN_ROWS else f"the first {SHOWN_ROWS} rows"
-        return Preview(self.columns, rows[:SHOWN_ROWS], f"({'; '.join([count, *self.warnings])})")
+        used = ["iteration has consumed the result, but df() and arrow() still work"] * (self._rows.gi_frame is None)
+        return Preview(self.columns, rows[:SHOWN_ROWS], f"({'; '.join([count, *used, *self.warnings])})")
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.arrow().__arrow_c_stream__(requested_schema)

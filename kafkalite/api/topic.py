@@ -383,7 +383,7 @@ class Topic(Generic[K, V]):
         with Extra("append_table()", "sql", "pyarrow"):
             from kafkalite.api.writing.tables import TableRows  # noqa: PLC0415  (it needs the extra)
         self._handle.check_writable()
-        rows, stored = TableRows(table, key, timestamp, (self.key_serde, self.value_serde)), 0
+        rows, stored, sent = TableRows(table, key, timestamp, (self.key_serde, self.value_serde)), 0, 0
         commits: Iterable[Commit] = (
             self._prepare_append_many(values, keys, None, times, None, None, None, None, None)
             for values, keys, times in rows
@@ -392,12 +392,14 @@ class Topic(Generic[K, V]):
             for commit in list(commits) if isinstance(table, Sized) else commits:
                 if not stored:
                     rows.store_types(self._store, self)
+                sent += sum(one.batch.count for one in commit.appends)
                 self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
                 self._ranges(commit)  # raises its error
-                stored += sum(one.batch.count for one in commit.appends)
+                stored = sent
         except BaseException as error:
-            if stored:
-                error.add_note(f"The first {counted(stored, 'row')} of the table are in {self.name!r}.")
+            if sent:  # an interrupted commit may still complete
+                rest = f", and the next {sent - stored:,} may be too: count them before you continue" * (sent > stored)
+                error.add_note(f"The first {counted(stored, 'row')} of the table are in {self.name!r}{rest}.")
             raise
         return stored
 

@@ -13,8 +13,9 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError
 
 BATCH_ROWS: Final = 10_000
-NOT_A_NUMBER: Final = r"^\s*(\+|-?0[0-9xX]|-?[0-9]{19,}\s*$)"
-"""Matches what would lose characters as a number: a phone number, a postal code, a long id."""
+NOT_A_NUMBER: Final = r"^\s*(\+|-?0[0-9xX])"
+"""Matches what would lose characters as a number: a phone number, a postal code."""
+NOT_A_DOUBLE: Final = NOT_A_NUMBER + r"|^\s*-?[0-9]{16}"
 
 
 def append(topic: kafkalite.Topic[Any, Any], name: str, form: str, key: str | None, timestamp: str | None) -> int:
@@ -49,18 +50,23 @@ def _read_pipe(name: str) -> bytes:
 def _read_csv(source: Any, delimiter: str) -> pa.Table:
     """Read a whole file, because its last line can change a column's type. In text, only an empty field is null."""
     syntax = csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
-    typed = csv.read_csv(pa.input_stream(source), parse_options=syntax)
+    data = pa.input_stream(source).read()
+    typed = csv.read_csv(pa.py_buffer(data), parse_options=syntax)
     as_text = csv.ConvertOptions(
         column_types=dict.fromkeys(typed.column_names, pa.string()),
         null_values=[""],
         strings_can_be_null=True,
         quoted_strings_can_be_null=False,
     )
-    texts = csv.read_csv(pa.input_stream(source), parse_options=syntax, convert_options=as_text)
+    texts = csv.read_csv(pa.py_buffer(data), parse_options=syntax, convert_options=as_text)
+    last = texts.columns[-1][-1].as_py() if len(texts) else None
+    if "\n" in (last or "") and not data[-100:].rstrip().endswith(b'"'):
+        raise pa.ArrowInvalid(f"row {len(texts)} has a quote that is never closed")
 
     def chosen(values: pa.ChunkedArray, text: pa.ChunkedArray) -> pa.ChunkedArray:
         if values.type in (pa.int64(), pa.float64()):
-            return text if compute.any(compute.match_substring_regex(text, NOT_A_NUMBER)).as_py() else values
+            pattern = NOT_A_NUMBER if values.type == pa.int64() else NOT_A_DOUBLE
+            return text if compute.any(compute.match_substring_regex(text, pattern)).as_py() else values
         return text if values.type in (pa.string(), pa.null()) else values
 
     return pa.table(list(map(chosen, typed.columns, texts.columns)), names=typed.column_names)

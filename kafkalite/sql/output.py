@@ -170,7 +170,10 @@ class RecordOutput:
         return {name: part for name, part in (by_star | named).items() if name in PARTS}
 
     def _is_source_column(self, part: Node, name: str) -> bool:
-        return [word.lower() for word in part.get("column_names", ())] in ([name], [self._plan.alias.lower(), name])
+        *table, column = [word.lower() for word in part.get("column_names", [""])]
+        return table in ([], [self._plan.alias.lower()]) and (
+            column == name or (column, name) == ("_key_bytes", "_key")
+        )
 
     def _check_key(self, key: Node | None, groups: Aggregation | None) -> None:
         """Raise if two rows of the result could get the same key, so that one would replace the other."""

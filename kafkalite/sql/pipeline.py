@@ -37,7 +37,7 @@ from kafkalite.sql.plan import Plan
 from kafkalite.sql.state import GROUP, ROW, QueryState
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.syntax import Node, conjuncts, expression, parse, qualified, text_of, walk
+from kafkalite.sql.syntax import Node, expression, parse, qualified, replace, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 
@@ -182,18 +182,21 @@ class Pipeline:
         self.columns = () if is_open else tuple(names)
 
     def _tombstone_select(self, node: Node, ids: Sequence[str]) -> str:
-        """Return the SELECT of the positions of the records that satisfy the conditions on their metadata."""
+        """Return the SELECT of the positions of the records that might satisfy WHERE, judging by their metadata."""
         alias, topic = self._plan.alias.lower(), self._plan.source.name
-        select = parse(
-            self._database, f"SELECT {', '.join(ids)} FROM {quoted(topic)} {quoted(alias)} WHERE true AND true"
-        )
         metadata = [path for name in METADATA_COLUMNS for path in ([name], [alias, name])]
-        select["where_clause"]["children"] += [
-            condition
-            for condition in conjuncts(node["where_clause"])
-            if all(part["column_names"][:2] in metadata for part in walk(condition) if part["class"] == "COLUMN_REF")
-            and not any(part["class"] == "STAR" for part in walk(condition))
-        ]
+
+        def without_fields(condition: Node) -> Node | None:
+            if condition["type"] in ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT"):
+                return None
+            columns = [part for part in walk(condition) if part["class"] in ("COLUMN_REF", "STAR")]
+            is_known = all(part.get("column_names", [])[:2] in metadata for part in columns)
+            return condition if is_known else expression(self._database, "NULL")
+
+        text = f"SELECT {', '.join(ids)} FROM {quoted(topic)} {quoted(alias)} WHERE coalesce(NULL, true)"
+        select = parse(self._database, text)
+        if node["where_clause"] is not None:
+            select["where_clause"]["children"][0] = replace(node["where_clause"], without_fields)
         return text_of(self._database, select)
 
     def _with_window(self, node: Node, columns: Mapping[str, str]) -> Node:

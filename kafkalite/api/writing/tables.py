@@ -6,6 +6,7 @@ then returns a timestamp as a timestamp.
 
 import re
 import sys
+import warnings
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -21,6 +22,7 @@ from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import JSON, TypedSerde
 from kafkalite.formats.tables import declared
 from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
+from kafkalite.formats.tables.layout import LATEST_MS
 
 COMMIT_ROWS: Final = 10_000
 COMMIT_BYTES: Final = 8 << 20
@@ -92,15 +94,20 @@ class TableRows:
             raise SerializationError(f"a row does not have the topic's type: {error}") from error
 
     def store_types(self, store: Any, topic: Any) -> None:
-        """Add the columns that the topic has no stored type for. A user who may not write them gets inferred types."""
+        """Add the columns that the topic has no stored type for."""
         found = declared.read_declaration(store, topic.name, topic.topic_id)
         known = {} if found is None else found.types
         types = known | {name: _sql_type(kind) for name, kind in self._types.items() if known.get(name, NULL) == NULL}
         wanted = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
         if found != wanted and not (found and found.fixed):
-            with suppress(StorePermissionError):
+            try:
                 catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
                 catalog.append(msgspec.json.encode(wanted), key=declared.KEY_PREFIX + topic.name.encode())
+            except StorePermissionError as error:
+                message = (
+                    f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
+                )
+                warnings.warn(f"{message} ({error})", RuntimeWarning, stacklevel=4)
 
 
 def _sql_type(kind: pa.DataType) -> str:
@@ -117,7 +124,7 @@ def _reader(table: Any) -> pa.RecordBatchReader:
         if isinstance(table, getattr(sys.modules.get("pandas"), "DataFrame", ())):
             table = _from_pandas(table)
         return pa.RecordBatchReader.from_stream(table)
-    except (TypeError, ValueError, pa.ArrowException) as error:
+    except (TypeError, ValueError, OverflowError, pa.ArrowException) as error:
         raise SerializationError(
             f"cannot read the {type(table).__name__} as a table: {error}. Pass a pandas or Polars DataFrame, or an "
             "object with __arrow_c_stream__, with one type in each column."
@@ -153,11 +160,13 @@ def _supported(kind: pa.DataType) -> pa.DataType:
 def _column(name: str, array: pa.Array, kind: pa.DataType) -> list[Any]:
     maps = "strict" if pa.types.is_nested(kind) else None  # it disables Arrow's fast path
     try:
-        values: list[Any] = (array if array.type == kind else array.cast(kind)).to_pylist(maps_as_pydicts=maps)
+        if found := re.search(r"extension<(pandas\.\w+)", str(kind)):  # Arrow has only its internal numbers
+            raise ValueError(f"{found[1]} is not supported")
+        array = array.cast(kind) if re.search(r"(timestamp|time\d\d|duration)\[", str(kind)) else array
+        values: list[Any] = array.to_pylist(maps_as_pydicts=maps)
     except (ValueError, KeyError, OverflowError, pa.ArrowException) as error:
-        raise SerializationError(
-            f"cannot send the column {name!r}: {error}. Convert it first; times are stored in microseconds."
-        ) from error
+        fix = "Round it to microseconds" if "[ns" in str(array.type) else "Convert it first, as with astype(str)"
+        raise SerializationError(f"cannot send the column {name!r}: {error}. {fix}.") from error
     if kind == pa.json_():
         return [None if text is None else msgspec.json.decode(text) for text in values]
     return values
@@ -174,7 +183,10 @@ def _milliseconds(name: str, array: pa.Array) -> list[int]:
     if array.null_count:
         raise ConfigError(f"timestamp={name!r} has nulls, but every record needs a time: fill or drop those rows")
     if pa.types.is_integer(array.type):
-        return array.to_pylist()  # type: ignore[no-any-return]
+        numbers: list[int] = array.to_pylist()
+        if max(numbers) > LATEST_MS:
+            raise ConfigError(f"timestamp={name!r} has {max(numbers)}, which is after the year 9999: pass milliseconds")
+        return numbers
     for kind in (_TIME, pa.timestamp("us")):  # text either has a zone or not
         with suppress(pa.ArrowException):
             times = array.cast(kind, safe=not pa.types.is_timestamp(array.type))

@@ -125,7 +125,7 @@ function gaps(points) {
   return [...Map.groupBy(points, ([, series]) => series)].flatMap(([series, own]) => {
     const xs = own.map(([x]) => x).sort((a, b) => a - b);
     const steps = xs.slice(1).map((x, index) => x - xs[index]);
-    const usual = steps.toSorted((a, b) => a - b)[(steps.length - 1) >> 1];
+    const usual = steps.length < 2 ? 0 : steps.toSorted((a, b) => a - b)[(steps.length - 1) >> 1]; // two points say nothing about it
     const limit = Math.max(GAP_STEPS * usual, GAP_SHARE * (xs.at(-1) - xs[0]));
     return steps.flatMap((step, index) => (step > limit ? [[xs[index] + step / 2, series, null]] : []));
   });

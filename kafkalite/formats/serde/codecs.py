@@ -144,7 +144,8 @@ def _uses_aliases(adapter: Any) -> bool:
 
 def _encode_numpy(value: Any) -> Any:
     if (converted := plain(value)) is value:
-        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+        where = " as keys" * isinstance(value, tuple | frozenset | bool | None)  # as values, they never get here
+        raise TypeError(f"Encoding objects of type {type(value).__name__}{where} is unsupported")
     return converted
 
 

@@ -59,7 +59,7 @@ def test_values_in_avro_have_columns(store: kafkalite.Store, client: SchemaRegis
     rows = list(store.sql("SELECT item, amount, time, _error FROM orders"))
     assert rows[:3] == [("tea", 3, None, None), ("pot", None, noon, None), ("cup", None, None, None)]
     assert "schema 99" in rows[3]["_error"]
-    assert rows[4] == (None, None, None, None)
+    assert len(rows) == 4  # without the tombstone
     assert [row["item"] for row in orders.to_arrow().read_all().to_pylist()] == ["tea", "pot", "cup", None, None]
 
 

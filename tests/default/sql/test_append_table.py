@@ -54,7 +54,7 @@ def test_values_and_types_come_back(store: kafkalite.Store) -> None:
 def test_other_types_keep_their_values(store: kafkalite.Store) -> None:
     eastern = pa.array([NOON.astimezone(timezone(timedelta(hours=-5)))], pa.timestamp("ns", "-05:00"))
     table = {
-        "category": pa.array(["a"]).dictionary_encode(),
+        "category": pa.DictionaryArray.from_arrays([0], pa.array(["a"], pa.string_view())),
         "zoned": eastern,
         "nested": [{"x": [math.nan, 1.5]}],
         "pairs": pa.array([[("k", 1)]], pa.map_(pa.string(), pa.int8())),
@@ -129,6 +129,7 @@ def test_a_timestamp_column_has_times_numbers_or_text(store: kafkalite.Store, co
         (pa.table({"a": pa.array([0, 0, 1], pa.timestamp("ns"))}), {}, SerializationError, "'a'.*microseconds"),
         (pa.table({"a": [1, 2, None]}), {"timestamp": "a"}, ConfigError, "has nulls"),
         (pa.table({"a": [1, 2, -1]}), {"timestamp": "a"}, ConfigError, "since 1970"),
+        (pa.table({"a": [1, 2, 10**18]}), {"timestamp": "a"}, ConfigError, "after the year 9999"),
         (pa.table({"a": [1.5]}), {"timestamp": "a"}, ConfigError, "such as 1.5"),
         (pa.table({"a": ["noon"]}), {"timestamp": "a"}, ConfigError, "such as 'noon'"),
     ],
@@ -147,6 +148,33 @@ def test_an_error_in_a_stream_says_what_was_stored(store: kafkalite.Store, monke
     with pytest.raises(SerializationError, match="The first 4 rows of the table are in 't'"):
         store.topic("t").append_table(pa.table({"a": [1, 2, 3, 4, math.inf]}).to_reader())
     assert values(store) == [{"a": 1}, {"a": 2}, {"a": 3}, {"a": 4}]
+
+
+def test_an_interrupted_commit_may_be_stored(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    topic = store.topic("t")
+    monkeypatch.setattr(topic, "_ranges", interrupt)
+    with pytest.raises(KeyboardInterrupt, match=r"The first 0 rows .* and the next 2 may be too"):
+        topic.append_table(pa.table({"a": [1, 2]}))
+    assert len(values(store)) == 2
+
+
+def test_a_user_who_cannot_store_types_is_warned(store: kafkalite.Store) -> None:
+    store.topic("t")
+    store.admin.add_acls(kafkalite.Acl("User:*", "ALL", "TOPIC", "t"))
+    warns = pytest.warns(RuntimeWarning, match="types cannot be stored")
+    with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as remote, warns:
+        remote.topic("t").append_table(pa.table({"at": [NOON]}))
+    assert len(values(store)) == 1
+
+
+def test_what_pandas_stores_as_internal_numbers_is_refused(store: kafkalite.Store) -> None:
+    pd = pytest.importorskip("pandas")
+    for column in pd.period_range("2020-01", periods=2, freq="M"), pd.cut([1, 2], 2), [2**70]:
+        with pytest.raises(SerializationError):
+            store.topic("t").append_table(pd.DataFrame({"a": column}))
 
 
 def test_a_result_is_a_table(store: kafkalite.Store) -> None:

@@ -580,7 +580,11 @@ def test_nothing_misleads(browser: Browser, tmp_path: Path) -> None:
         assert page.locator(".track").count() == page.locator("td.bar .track").count()
         follow(page, "SQL", "nav")
         days = "SELECT DATE '2013-01-01' + range::INT AS day, 5 AS n FROM range(300)"
-        for condition, pieces in ("true", 1), ("range NOT BETWEEN 60 AND 240 OR range = 150", 3):
+        for condition, pieces in (
+            ("true", 1),
+            ("range IN (0, 270)", 2),
+            ("range NOT BETWEEN 60 AND 240 OR range = 150", 3),
+        ):
             run_query(page, f"{days} WHERE {condition}")
 
             def count_pieces() -> int:

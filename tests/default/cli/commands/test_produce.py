@@ -173,6 +173,7 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
     ("content", "options", "status", "text"),
     [
         (b"a,b\n1\n", (), 1, "Expected 2 columns"),
+        (b'a,b\n1,"x\n2,y\n', (), 1, "never closed"),
         (b"a\n\xff\n", (), 1, "UTF8"),
         (b"a\n1\n", ("--key-column", "b"), 1, "not a column: pass one of a. None of its rows were sent"),
         (b"a\n1\n", ("--delay", "1h"), 2, "a table takes only"),
@@ -186,3 +187,12 @@ def test_an_invalid_table_sends_nothing(
     result = run("produce", orders, "orders", tmp_path / "a.csv", *options)
     assert (result.exit_code, len(sent(orders))) == (status, 5)
     assert text in result.stderr
+
+
+def test_a_table_loses_no_digits(run: Run, orders: Path) -> None:
+    text = 'a,b,c,d\n9007199254740993,9007199254740993,0.30000000000000004,"x\ny"\n0.5,1,1e3,"\n"\n'
+    assert run("produce", orders, "t", "--create", "--table", "csv", input=text).exit_code == 0
+    assert [list(json.loads(value or b"").values()) for _, value in sent(orders, "t")] == [
+        ["9007199254740993", 9007199254740993, 0.30000000000000004, "x\ny"],
+        ["0.5", 1, 1000, "\n"],
+    ]

@@ -318,7 +318,9 @@ def test_checkpoint_is_taken_after_growth_unless_durability_is_none(
         assert 1 <= len(set(found) - {0}) <= 3, found
 
 
-def test_closing_does_not_wait_for_the_log(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_does_not_wait_for_the_log(
+    path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     """The closing thread may hold a lock of `logging`: in a signal handler, or for good after a Ctrl-C."""
     logs, may_log = threading.Event(), threading.Event()
 
@@ -328,7 +330,8 @@ def test_closing_does_not_wait_for_the_log(path: Path, monkeypatch: pytest.Monke
     store = kafkalite.connect(path)
     monkeypatch.setattr(checkpoint, "is_due", lambda *_: True)
     monkeypatch.setattr(checkpoint, "take", refuse)
-    monkeypatch.setattr(log(), "info", lambda *_: (logs.set(), may_log.wait()))
+    caplog.set_level("INFO", "kafkalite")
+    monkeypatch.setattr(log(), "log", lambda *_, **__: (logs.set(), may_log.wait()))
     with ThreadPoolExecutor() as pool:
         try:
             engine_of(store).prepare_later()
