@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kafkalite.errors import UnsupportedError
+from kafkalite.log import rarely
 
 MIN_VERSIONS: Final = {
     "cli": {"click": "8.1", "rich-click": "1.8", "rich": "13.9", "prompt-toolkit": "3.0.43"},
@@ -54,6 +55,8 @@ class Extra:
         )
         if isinstance(failure, ImportError):
             failure.name = cause.name
+        if self._extra == "wire":  # a client of the server gets only an error code
+            rarely.error("%s", failure)
         raise failure from error
 
     def _too_old(self) -> ImportError | None:

@@ -131,7 +131,8 @@ class Mirror:
         rename: The names of copies, by the name of the source's topic. A copy under a new name starts over.
         prefix: Text to put before the names of the copies that are not in `rename`.
         name: Identifies this mirror among those of the same source, in up to 100 of the characters
-            `a-z A-Z 0-9 . _ -`. Clones of one store need different names. Do not change it later.
+            `a-z A-Z 0-9 . _ -`. Clones of one store need different names. Do not change it later. A mirror with a name
+            is one of several, so it copies no group offsets.
         sync_settings: Whether existing copies follow the source's settings and partition count. Otherwise a copy gets
             them only when the mirror creates it.
         source_config: The `config=` for connecting to the source, such as TLS and SASL settings.
@@ -275,7 +276,7 @@ class MirrorSession:
                 self._sync_topics(stop)
                 topics_due = now + TOPIC_SECONDS
             committed = None
-            if groups_due <= now:
+            if groups_due <= now and not self._plan.name:
                 committed = self._groups.committed()  # before the records that these groups have read are copied
                 groups_due = now + GROUP_SECONDS
             is_idle = not self._copy(stop)
@@ -428,6 +429,8 @@ class MirrorSession:
         with ExitStack() as restore:
             for (topic, _), part in commit.parts.items():
                 destination = topic.destination
+                if destination.is_cluster:  # Kafka would accept the records into a new topic with the same name
+                    _ = topic.target.partition_count  # raises then
                 needed = destination.needed_for(part)
                 if needed and not topic.may_alter:
                     lacking = f"Topic {topic.route.copy!r} of the target needs {settings_text(needed)}"

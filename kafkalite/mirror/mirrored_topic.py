@@ -28,10 +28,10 @@ from typing import Any, Final
 
 from kafkalite import OffsetConflictError, RecordBatch, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
-from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
+from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
-from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum
+from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
 
 log: Final = logging.getLogger("kafkalite.mirror")
 
@@ -68,6 +68,8 @@ class MirroredTopic:
         with suppress(TopicSettingsError):  # it has its own partition count, or another mirror has just created it
             try:  # an empty topic that was created without a count adopts this one
                 return target.topic(name, create=False, partitions=count)
+            except StorePermissionError:  # adopting needs CREATE
+                return target.topic(name, create=False)
             except UnknownTopicError:
                 settings = self._source_settings()
             copy = target.topic(name, partitions=count, **settings)
@@ -154,7 +156,8 @@ class MirroredTopic:
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
             f"{reason}. Delete the topic in the target to copy it again, or exclude it. If the source is a clone of "
-            "another store, or the copy has other sources, mirror the topic under a new name= (--name) instead",
+            "another store, give the mirror a new name= (--name) instead. If the copy has other sources, exclude the "
+            "topic, and copy it with a second mirror that has a new name",
             offset,
             end,
         )
@@ -310,7 +313,7 @@ class MirroredTopic:
         return starts
 
     def _report_removed(self, partition: int, start: int, end: int) -> None:
-        log.warning(
+        rarely.warning(
             "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
             self.name, partition, start, end - 1,
         )  # fmt: skip

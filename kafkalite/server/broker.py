@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import threading
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite import config
@@ -159,8 +160,9 @@ class Broker:
 
     def close(self) -> None:
         """Stop, and wait for the threads to exit: only the holder of SERVER may make their writes."""
-        self.coordinator.close()
-        self.share_groups.close()
+        for groups in self.coordinator, self.share_groups:
+            with suppress(RuntimeError):  # at exit, threads accept no more work
+                groups.close()
         self.watch.leave()
         self.threads.close(waits=True)
 

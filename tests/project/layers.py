@@ -23,8 +23,8 @@ PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
     "errors scalars version",
-    "extras model log stats",
-    "config",
+    "model log stats",
+    "config extras",
     "formats",
     "system",
     "common",

@@ -216,7 +216,8 @@ class Transactions:
             self._first_offsets = version, firsts
         for _, begin in ending_transactions(self._engine, snapshot, topic, [partition]) if version else ():
             end = min(end, begin)
-        return min(end, firsts.get(TopicPartition(topic.name, partition), end))
+        end = min(end, firsts.get(TopicPartition(topic.name, partition), end))
+        return max(end, snapshot.log_start_offset(topic.log_id(partition))) if version else end
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Return the partitions whose offsets an open transaction may change."""

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import OffsetConflictError, Store, TopicPartition
+from kafkalite import Acl, OffsetConflictError, Store, TopicPartition, serve
 from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.mirror import Mirror, Status, mirror, progress
 from tests.conftest import OpenStore
@@ -295,3 +295,26 @@ def test_a_prefix_does_not_hide_a_loop(gateway: Gateway, center: Store) -> None:
     run(a, center, prefix="a.")
     with pytest.raises(kafkalite.KafkaliteError, match="in a loop"):
         run(center, a, prefix="center.")
+
+
+def test_a_named_mirror_copies_no_group_offsets(gateway: Gateway, center: Store) -> None:
+    a = gateway("a")
+    add(a)
+    a.admin.alter_offsets("g", {TopicPartition("t", 0): 2})
+    assert (run(a, center, name="a"), center.admin.groups()) == (3, [])
+
+
+@pytest.mark.slow
+def test_a_gateway_needs_only_the_documented_permissions(gateway: Gateway, center: Store) -> None:
+    a = gateway("a")
+    add(a)
+    center.topic("t")
+    operations: Any = ("READ", "WRITE", "DESCRIBE_CONFIGS")
+    center.admin.add_acls(
+        *(Acl("User:*", one, "TOPIC", topic) for one in operations for topic in ("t", progress.TOPIC)),
+        Acl("User:*", "CREATE", "TOPIC", progress.TOPIC),
+        Acl("User:*", "WRITE", "TRANSACTIONAL_ID", "kafkalite-mirror-", "PREFIXED"),
+    )
+    with serve(center, port=0) as server:
+        Mirror(a.path, f"kafka://{server.bootstrap}", name="a").run(until="end")
+    assert_has_all(center, a)

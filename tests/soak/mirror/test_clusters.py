@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
-from kafkalite.mirror import Mirror
+from kafkalite.mirror import Mirror, Status
 from tests.default.mirror.test_mirror import Rows, rows
 from tests.kit import procs
 from tests.kit.apache_kafka import apache_kafka
@@ -103,3 +103,24 @@ def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
         assert store.check().ok
         for name in copy.topics():
             copy.delete_topic(name)
+
+
+def test_a_copy_that_is_created_again_gets_all_records(broker: str, tmp_path: Path) -> None:
+    """Apache Kafka accepts a producer's records into a new topic with the same name."""
+    with kafkalite.connect(tmp_path / "g.klite") as gateway, kafkalite.connect(f"kafka://{broker}") as center:
+        gateway.topic("again").append(b"old")
+        polls = []
+
+        def on_progress(status: Status) -> None:
+            polls.append(status)
+            if len(polls) == 3:
+                center.delete_topic("again")
+                center.topic("again")
+                gateway.topic("again").append(b"new")
+            elif len(polls) > 3 and status.records > 1:
+                running.stop()
+
+        running = Mirror(gateway.path, f"kafka://{broker}", progress=on_progress)
+        running.run()
+        assert [record.value for record in center.topic("again").read()] == [b"old", b"new"]
+        center.delete_topic("again")

@@ -417,6 +417,13 @@ def test_an_embedded_reader_waits_from_the_first_record_of_a_transaction(client:
     assert (embedded(topic), topic.end_offsets(isolation_level="read_committed")) == ([b"before"], {0: 1})
 
 
+def test_the_last_stable_offset_is_not_before_the_log_start(client: WireClient, topic: Any) -> None:
+    assert Producer(client, 1).send(b"a", b"b", b"c") == 0
+    topic.delete_records({0: 2})
+    found = fetch(client, "out", 2, isolation_level=READ_COMMITTED)
+    assert (found.last_stable_offset, committed_end(client)) == (2, 2)
+
+
 def test_a_transaction_that_begins_after_unpublished_records_does_not_show_them(
     client: WireClient, server: Server, topic: Any
 ) -> None:
