@@ -50,8 +50,8 @@ class EtcdProcess:
         self.log_path = directory / "etcd.log"
         self.ports = f"{me.port + 2} and {me.port + 3}"
         self._failure = ""
-        self._outage = Outage("running etcd")
         """Why etcd last exited unexpectedly."""
+        self._outage = Outage("running etcd")
         listening = me.resolved()  # etcd accepts no names here
         _check_is_protected(listening, members)
         program = shutil.which("etcd")

@@ -137,8 +137,8 @@ class ReplicationNode:
         self._etcd = etcd
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
-        self._etcd_outage = Outage("reaching etcd")
         """Why etcd's last request failed; empty if it succeeded."""
+        self._etcd_outage = Outage("reaching etcd")
         self._contact_at = clock.monotonic()
         """When etcd or a leader was last heard from."""
         self._token = ""
@@ -155,7 +155,6 @@ class ReplicationNode:
         self._backoff_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
-        """Why the last leader was refused, if its versions were incompatible."""
         self.backup_problem: Callable[[], str] = str
         self._follower = FollowerJournal(engine, self._record_progress)
         self.scrubber = Scrubber(engine, self._leave_session)
