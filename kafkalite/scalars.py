@@ -27,7 +27,7 @@ def plain(value: Any) -> Any:
 
 
 def _plain_item(value: Any) -> Any:
-    return list(map(_plain_item, value)) if type(value) is list else plain(value)
+    return list(map(_plain_item, value)) if type(value) is list else plain_parts(value)
 
 
 def plain_parts(value: Any) -> Any:

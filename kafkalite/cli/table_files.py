@@ -1,6 +1,9 @@
 """Reads CSV and Parquet files for `kafkalite produce`. Needs pyarrow (extra `sql`)."""
 
+from collections import deque
 from collections.abc import Iterator
+from csv import Error, field_size_limit, reader
+from io import BytesIO, TextIOWrapper
 from pathlib import Path
 from typing import Any, Final
 
@@ -47,10 +50,24 @@ def _read_pipe(name: str) -> bytes:
         return bytes(stream.read())
 
 
+def _check_quotes(data: bytes, delimiter: str) -> None:
+    """Arrow accepts a quote that is never closed, and takes the following rows as text."""
+    field_size_limit(2**31 - 1)
+    rows = reader(TextIOWrapper(BytesIO(data), "utf-8-sig", "replace", newline=""), delimiter=delimiter, strict=True)
+    try:
+        deque(rows, maxlen=0)
+    except Error as error:
+        raise pa.ArrowInvalid(
+            f"a quote up to line {rows.line_num} is never closed, or not doubled ({error})"
+        ) from error
+
+
 def _read_csv(source: Any, delimiter: str) -> pa.Table:
     """Read a whole file, because its last line can change a column's type. In text, only an empty field is null."""
     syntax = csv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
     data = pa.input_stream(source).read()
+    if b'"' in data:
+        _check_quotes(data, delimiter)
     typed = csv.read_csv(pa.py_buffer(data), parse_options=syntax)
     as_text = csv.ConvertOptions(
         column_types=dict.fromkeys(typed.column_names, pa.string()),
@@ -59,9 +76,6 @@ def _read_csv(source: Any, delimiter: str) -> pa.Table:
         quoted_strings_can_be_null=False,
     )
     texts = csv.read_csv(pa.py_buffer(data), parse_options=syntax, convert_options=as_text)
-    last = texts.columns[-1][-1].as_py() if len(texts) else None
-    if "\n" in (last or "") and not data[-100:].rstrip().endswith(b'"'):
-        raise pa.ArrowInvalid(f"row {len(texts)} has a quote that is never closed")
 
     def chosen(values: pa.ChunkedArray, text: pa.ChunkedArray) -> pa.ChunkedArray:
         if values.type in (pa.int64(), pa.float64()):

@@ -155,9 +155,9 @@ class MirroredTopic:
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
-            f"{reason}. Delete the topic in the target to copy it again, or exclude it. If the source is a clone of "
-            "another store, give the mirror a new name= (--name) instead. If the copy has other sources, exclude the "
-            "topic, and copy it with a second mirror that has a new name",
+            f"{reason}. If the source is a clone of another store, give the mirror a new name= (--name). If the copy "
+            "has other sources, move the topic to a second mirror with a new name. Otherwise delete the topic in the "
+            "target to copy it again, or exclude it",
             offset,
             end,
         )
@@ -313,10 +313,10 @@ class MirroredTopic:
         return starts
 
     def _report_removed(self, partition: int, start: int, end: int) -> None:
+        place = f"topic {self.name!r}, partition {partition}"  # in the format, so that each has its own limit
         rarely.warning(
-            "topic %r, partition %d: offsets %d to %d were removed from the source before they were copied",
-            self.name, partition, start, end - 1,
-        )  # fmt: skip
+            place + ": offsets %d to %d were removed from the source before they were copied", start, end - 1
+        )
 
     def _read(self, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""

@@ -191,7 +191,8 @@ class Pipeline:
                 return None
             columns = [part for part in walk(condition) if part["class"] in ("COLUMN_REF", "STAR")]
             is_known = all(part.get("column_names", [])[:2] in metadata for part in columns)
-            return condition if is_known else expression(self._database, "NULL")
+            result = expression(self._database, "try(x)" if is_known else "NULL")  # the fields may have guarded a cast
+            return result | {"children": [condition]} if is_known else result
 
         text = f"SELECT {', '.join(ids)} FROM {quoted(topic)} {quoted(alias)} WHERE coalesce(NULL, true)"
         select = parse(self._database, text)

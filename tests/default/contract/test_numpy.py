@@ -94,4 +94,4 @@ def test_delays_and_parameters() -> None:
         assert topic.scheduled_count() == 1
         for emit in "", " EMIT CHANGES LIMIT 1":
             assert list(store.sql(f"SELECT n FROM t WHERE n = ? AND _offset < ?{emit}", [ONE, SECONDS])) == [(1,)]
-        assert list(store.sql("SELECT n FROM t WHERE n IN $some", {"some": [ONE, TWO]})) == [(1,)]
+        assert list(store.sql("SELECT n FROM t WHERE n IN $some", {"some": (ONE, TWO)})) == [(1,)]

@@ -318,3 +318,13 @@ def test_a_gateway_needs_only_the_documented_permissions(gateway: Gateway, cente
     with serve(center, port=0) as server:
         Mirror(a.path, f"kafka://{server.bootstrap}", name="a").run(until="end")
     assert_has_all(center, a)
+
+
+def test_the_loss_of_each_partition_is_reported(
+    gateway: Gateway, center: Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    a = gateway("a", partitions=15)
+    add(a)
+    a.topic("t").delete_records(dict.fromkeys(range(15), 2))
+    run(a, center)
+    assert sum(one.levelname == "WARNING" and "were removed" in one.message for one in caplog.records) == 15

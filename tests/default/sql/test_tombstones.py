@@ -72,6 +72,7 @@ def test_a_persistent_query_that_keeps_the_key_forwards_them_in_order(store: kaf
         ("SELECT _key_bytes AS _key, n FROM events", "aAbBc"),
         ("SELECT * FROM events WHERE _key = 'b' OR (_key = 'c' AND n > 0)", "bB"),
         ("SELECT * FROM events WHERE NOT (_key = 'a' OR n IS NULL)", "bB"),
+        ("SELECT * FROM events WHERE n = 9 AND _key::INT > 5", "AB"),
         ("SELECT * FROM events WHERE n = 2", "AbB"),
         ("SELECT * FROM events e WHERE n > 0 AND e._key <> 'a' AND _headers['h'] = '1'", "bB"),
         ("SELECT _key, name FROM events JOIN names USING (_key) WHERE name = 'Ann' AND _key < 'c'", "aAB"),

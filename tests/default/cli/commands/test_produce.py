@@ -174,6 +174,8 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
     [
         (b"a,b\n1\n", (), 1, "Expected 2 columns"),
         (b'a,b\n1,"x\n2,y\n', (), 1, "never closed"),
+        (b'a,b\n1,"x\n2,"y"\n', (), 1, "never closed"),
+        (b'a,b\r1,"Stockh', (), 1, "never closed"),
         (b"a\n\xff\n", (), 1, "UTF8"),
         (b"a\n1\n", ("--key-column", "b"), 1, "not a column: pass one of a. None of its rows were sent"),
         (b"a\n1\n", ("--delay", "1h"), 2, "a table takes only"),
