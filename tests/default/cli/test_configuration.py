@@ -132,7 +132,7 @@ def test_errors_say_what_to_do_and_never_show_a_value(run: Run, file: Path, log_
     for text, variables, message in cases:
         file.write_text(text)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("kafkalite.system.signals.terminate_like_ctrl_c", lambda: None)
+            patch.setattr("kafkalite.system.signals.terminate_like_ctrl_c", lambda **_: None)
             patch.setattr("kafkalite.system.disk.raise_open_file_limit", lambda: None)
             patch.setattr("kafkalite.cli.commands.serve._watch", lambda *_: None)  # if it starts, it exits with 0
             done = run("serve", file.with_name("shop.klite"), "--log-format", log_format, env=variables)
