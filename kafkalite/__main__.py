@@ -16,6 +16,8 @@ def main() -> None:
         with Extra("the command line", "cli", "click", "rich-click", "rich"):
             from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)
     except UnsupportedError as error:
+        if str(getattr(error.__cause__, "name", "")).startswith("kafkalite."):  # no extra would fix that
+            raise
         sys.stderr.write(f"kafkalite: {error}\n")
         sys.exit(2)
     except KeyboardInterrupt:
