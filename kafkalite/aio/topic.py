@@ -12,6 +12,7 @@ from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.display import plural
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.common.topic_state import TopicState
@@ -56,7 +57,7 @@ class Topic(Generic[K, V]):
 
     def __repr__(self) -> str:
         count = self._sync._state.partition_count
-        return f"<aio.Topic {self.name!r}, {count} partitions, of {self._context.backend.location!r}>"
+        return f"<aio.Topic {self.name!r}, {plural(count, 'partition')}, of {self._context.backend.location!r}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Topic, (self._store, self._sync)

@@ -47,7 +47,7 @@ def _cell(value: object) -> str:
     return shown + "…" * (len(text) > MAX_CELL)
 
 
-def counted(count: int, noun: str) -> str:
+def plural(count: int, noun: str) -> str:
     """Return a number with its noun, such as "1,200 rows"."""
     return f"{count:,} {noun}{'s' * (count != 1)}"
 
@@ -79,7 +79,7 @@ class Tail(Iterator[Record[K, V]], Generic[K, V]):
             if not isinstance(one, KafkaliteError)
         ]
         rest = [f"then {one!r}" if isinstance(one, KafkaliteError) else "and more" for one in self._ahead[len(rows) :]]
-        note = ", ".join(chain([counted(len(rows), "record")], rest))
+        note = ", ".join(chain([plural(len(rows), "record")], rest))
         return Preview(("partition", "offset", "timestamp", "key", "value"), rows, f"({note})")
 
     def __repr__(self) -> str:

@@ -6,7 +6,7 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, cast, overload
 
-from kafkalite.api.display import Preview, counted
+from kafkalite.api.display import Preview, plural
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
 
@@ -161,7 +161,7 @@ class QueryResult(Iterator[Row]):
             rows = list(islice(self._source.rows(), SHOWN_ROWS + 1))
         except KafkaliteError as error:
             return Preview((), (), f"<QueryResult: {error!r}>")
-        count = counted(len(rows), "row") if len(rows) <= SHOWN_ROWS else f"the first {SHOWN_ROWS} rows"
+        count = plural(len(rows), "row") if len(rows) <= SHOWN_ROWS else f"the first {SHOWN_ROWS} rows"
         used = ["iteration has consumed the result, but df() and arrow() still work"] * (self._rows.gi_frame is None)
         return Preview(self.columns, rows[:SHOWN_ROWS], f"({'; '.join([count, *used, *self.warnings])})")
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records
-from kafkalite.api.display import Tail, counted
+from kafkalite.api.display import Tail, plural
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
@@ -83,13 +83,13 @@ class Topic(Generic[K, V]):
         with suppress(KafkaliteError):
             if with_size:
                 starts, ends = self.beginning_offsets(), self.end_offsets()
-                size = f", {counted(sum(ends.values()) - sum(starts.values()), 'offset')}"
-        return f"<Topic {self.name!r}, {counted(self._state.partition_count, 'partition')}{size}, of {self._store!r}>"
+                size = f", {plural(sum(ends.values()) - sum(starts.values()), 'offset')}"
+        return f"<Topic {self.name!r}, {plural(self._state.partition_count, 'partition')}{size}, of {self._store!r}>"
 
     def _repr_html_(self) -> str | None:
         """Show the last records in Jupyter. With None, it shows the `repr`."""
         with suppress(KafkaliteError):
-            last = Tail(self.tail(-(-SHOWN_RECORDS // self.partition_count))).preview()
+            last = cast("Tail[K, V]", self.tail(-(-SHOWN_RECORDS // self.partition_count))).preview()
             return last._replace(note=f"The last records of {self._summary(with_size=True)}: {last.note}").html()
         return None
 
@@ -399,7 +399,7 @@ class Topic(Generic[K, V]):
         except BaseException as error:
             if sent:  # an interrupted commit may still complete
                 rest = f", and the next {sent - stored:,} may be too: count them before you continue" * (sent > stored)
-                error.add_note(f"The first {counted(stored, 'row')} of the table are in {self.name!r}{rest}.")
+                error.add_note(f"The first {plural(stored, 'row')} of the table are in {self.name!r}{rest}.")
             raise
         return stored
 

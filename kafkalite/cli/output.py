@@ -40,6 +40,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
+from kafkalite.api.display import plural as plural  # noqa: PLC0414  (commands use it from here)
 from kafkalite.model import utc_time
 from kafkalite.system import log_lines
 
@@ -254,11 +255,6 @@ def format_duration(seconds: float) -> str:
     if seconds < 60:
         return f"{seconds:.1f} s"
     return f"{int(seconds // 60)} min {int(seconds % 60):02d} s"
-
-
-def plural(number: int, noun: str) -> str:
-    """Format a count with its noun: 1 record, 2 records."""
-    return f"{count(number)} {noun}{'' if number == 1 else 's'}"
 
 
 def flush() -> None:
