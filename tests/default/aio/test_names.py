@@ -18,7 +18,7 @@ NOT_HERE: dict[str, set[str]] = {
     "Producer": set(),
     "Transaction": set(),
 }
-"""What only the synchronous face has; `docs/how-to/asyncio.md` says so."""
+"""What only the blocking API has; `docs/how-to/asyncio.md` says so."""
 
 BOTH = [(name, getattr(kafkalite, name), getattr(aio, name)) for name in NOT_HERE if hasattr(kafkalite, name)]
 
