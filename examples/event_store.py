@@ -7,7 +7,7 @@ records, make a decision, and append with `expected_key_offset=` set to the offs
 has appended to that account in the meantime, `append` raises `OffsetConflictError` and writes nothing. In that case,
 read again and retry.
 
-`docs/how-to/event-store.md` also has transfers and idempotent retries.
+`docs/how-to/event-store.md` also has transfers, idempotent retries and snapshots.
 """
 
 import sqlite3

@@ -118,7 +118,8 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
 @click.option(
     "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
     help="What happens to records that failed every time, killed three workers, or cannot be decoded: exit "
-    "with the error (raise, the default), log and skip them, or send them to --dead-letter.",
+    "with the error (raise, the default), log and skip them, or send them to --dead-letter. Not for "
+    "--share, which discards them unless you pass --dead-letter.",
 )  # fmt: skip
 @click.option(
     "--dead-letter", metavar="TOPIC", shell_complete=complete_topic,
