@@ -98,8 +98,6 @@ TAKEOVER_BACKOFF: Final = 3 * LEADER_TIMEOUT
 TAKEOVER_TIMEOUT: Final = 3.0
 POLL_SECONDS: Final = 0.2
 MANAGE_SECONDS: Final = 0.05
-PROBE_ATTEMPTS: Final = 10
-"""Connection attempts to a lost leader: its process may still be closing its port."""
 MAX_REFUSED_CONNECTIONS: Final = 3
 """Refused connections in a row after which the leader's process counts as dead. One refusal may have other causes."""
 VERIFY_SECONDS: Final = 5.0
@@ -347,15 +345,17 @@ class ReplicationNode:
         return not self._got_damage
 
     def _probe_leader(self, leader: str, epoch: int) -> None:
-        """Probe the leader after a lost connection. If its host keeps refusing connections, its process is dead."""
-        refusals = 0
-        for _ in range(PROBE_ATTEMPTS if leader in self.others else 0):
+        """Probe the leader after a lost connection. If its host keeps refusing connections, its process is dead.
+
+        This continues until a leader connects or `LEADER_TIMEOUT` applies: the process may stop at any time until then,
+        and a port that is being closed resets a connection instead of refusing it.
+        """
+        lost, deadline, refusals = self._session, clock.Deadline(LEADER_TIMEOUT), 0
+        while leader in self.others and self._session is lost and not deadline.passed():
             try:
                 connect(self.others[leader].replication, REPLICA_TIMEOUT).close()
-            except ConnectionRefusedError:
-                refusals += 1
-            except OSError:
-                return
+            except OSError as error:
+                refusals = refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
             else:
                 refusals = 0
             if refusals == MAX_REFUSED_CONNECTIONS:

@@ -240,12 +240,32 @@ def test_no_greeting_raises_the_epoch_beyond_what_etcd_has(
     assert node.epoch == 7
 
 
-@pytest.mark.parametrize(("refusals", "is_dead"), [(1, False), (3, True)])
-def test_one_refused_connection_does_not_trigger_a_failover(
-    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch, refusals: int, *, is_dead: bool
+REFUSALS = [ConnectionRefusedError()] * 3
+
+
+@pytest.mark.parametrize(
+    ("answers", "is_dead"),
+    [
+        pytest.param(REFUSALS, True, id="refused"),
+        pytest.param([*REFUSALS[1:], Mock()] * 3, False, id="refused-twice-in-a-row"),
+        pytest.param([ConnectionResetError(), *REFUSALS], True, id="reset-by-a-closing-port"),
+        pytest.param([TimeoutError(), *REFUSALS], True, id="timed-out"),
+        pytest.param([*[Mock()] * 30, *REFUSALS], True, id="dies-before-it-reconnects"),
+    ],
+)
+def test_a_disconnected_leader_is_probed_until_it_reconnects_or_is_dead(
+    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch, answers: list[object], *, is_dead: bool
 ) -> None:
-    answers = [ConnectionRefusedError()] * refusals + [Mock()] * node_module.PROBE_ATTEMPTS
-    monkeypatch.setattr(node_module, "connect", Mock(side_effect=answers))
+    def reconnect_afterward() -> Iterator[object]:
+        yield from answers
+        node._session = Mock()
+        yield Mock()
+        pytest.fail("the leader has reconnected, and is still probed")
+
+    monkeypatch.setattr(node_module, "LEADER_TIMEOUT", HOUR)
+    monkeypatch.setattr(node_module, "MANAGE_SECONDS", 0.001)
+    monkeypatch.setattr(node_module, "connect", Mock(side_effect=reconnect_afterward()))
+    node._session = Mock()
     node._probe_leader("b", 4)
     assert node._dead_leader_epoch == (4 if is_dead else 0)
 

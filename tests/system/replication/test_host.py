@@ -214,6 +214,24 @@ def test_two_lost_hosts_stop_writes_and_not_reads(
 
 
 @needs_etcd
+def test_a_follower_takes_over_from_a_leader_that_stops_while_disconnected(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stall ends the connections, and an overloaded leader is slow to open new ones."""
+    hosts.start("abc")
+    until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
+    until(lambda: all(len(hosts.node(one).record.in_sync) == 3 for one in "abc"))
+    first, connect = hosts.node("a").leader, leader._Peer._connect
+    assert first is not None
+    monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer._leader is first or connect(peer))
+    for peer in first.peers:
+        peer.disconnect()
+    until(lambda: len(first.record.in_sync) == 2)  # after `REPLICA_TIMEOUT`
+    hosts.stop("a")
+    until(lambda: "leader" in hosts.roles().values())
+
+
+@needs_etcd
 def test_another_host_leads_if_the_disk_of_the_leader_is_full(
     hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
