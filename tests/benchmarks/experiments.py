@@ -1,7 +1,7 @@
 """What is measured: each experiment gives measurements of every peer for its rows, once a round.
 
-A single figure says little on a shared machine. So the peers take turns in a random order, and ratios are taken within
-a round. A disk that others use changes its pace within milliseconds: peers that wait for it take turns at every step.
+A single measurement says little on a shared machine, so the peers take turns in a random order, in several rounds.
+A disk that others use changes its speed within milliseconds: peers that wait for it take turns at every step.
 """
 
 import contextlib
@@ -270,20 +270,21 @@ QUEUES = (Kafkalite, PersistQueue, Redis)
 EXPERIMENTS = (
     Experiment(
         "durable",
-        (Row("one record appended, on disk: median", "µs"), Row("… 99th percentile (p99)", "µs")),
+        (Row("append one record, flushed: median", "µs"), Row("… p99", "µs")),
         (Kafkalite, Sqlite, Lmdb, PersistQueue, Redis, Machine),
         append_durably,
     ),
-    Experiment("quick", (Row("one record appended, not flushed", "µs"),), LOGS, in_turns(append_without_flush)),
+    Experiment("quick", (Row("append one record, unflushed", "µs"),), LOGS, in_turns(append_without_flush)),
     Experiment(
         "processes",
-        (Row(f"{PROCESSES} processes append at once, on disk", "records/s", is_cost=False),),
+        (Row(f"{PROCESSES} processes append single records, flushed", "records/s", is_cost=False),),
         LOGS,
         in_turns(append_from_processes),
     ),
+    Experiment("jobs", (Row("acquire and acknowledge one job, flushed", "µs"),), QUEUES, finish_each_job),
     Experiment(
         "bulk",
-        (Row("written in batches of 1,000, not flushed", "M records/s", is_cost=False),),
+        (Row("append batches of 1,000, unflushed", "M records/s", is_cost=False),),
         LOGS,
         in_turns(append_in_bulk),
     ),
@@ -293,8 +294,7 @@ EXPERIMENTS = (
         LOGS,
         in_turns(read),
     ),
-    Experiment("jobs", (Row("a job claimed and acknowledged, on disk", "µs"),), QUEUES, finish_each_job),
-    Experiment("loop", (Row("jobs processed in a loop", "jobs/s", is_cost=False),), QUEUES, in_turns(finish_all_jobs)),
+    Experiment("loop", (Row("process jobs in a loop", "jobs/s", is_cost=False),), QUEUES, in_turns(finish_all_jobs)),
     Experiment(
         "start",
         (Row("import", "ms"), Row("open an existing store, read a record, close", "ms")),
@@ -303,7 +303,7 @@ EXPERIMENTS = (
     ),
     Experiment(
         "disk",
-        (Row("disk for a record, appended one by one", "bytes"), Row("disk for a record, written in batches", "bytes")),
+        (Row("disk per record, appended singly", "bytes"), Row("disk per record, appended in batches", "bytes")),
         LOGS,
         in_turns(disk_space),
         is_exact=True,

@@ -244,36 +244,23 @@ def outage(servers: Servers, producer: Producer, replicas: int) -> float:
 
 @dataclass
 class Outcome:
-    """The figures of all rounds: as they are, or, for a page, how many times as good the three hosts were."""
+    """The measurements of all rounds."""
 
     kills: int
-    is_relative: bool = False
     load: float = field(default_factory=lambda: os.getloadavg()[0])
     rounds: list[dict[System, dict[Row, float]]] = field(default_factory=list)
 
     def table(self) -> list[list[str]]:
-        systems = SYSTEMS[1:] if self.is_relative else SYSTEMS
         return [
-            ["", *(one.name for one in systems)],
-            *([row.name, *(self._cell(row, one) for one in systems)] for row in ROWS),
+            ["", *(one.name for one in SYSTEMS)],
+            *([row.name, *(self._cell(row, one) for one in SYSTEMS)] for row in ROWS),
         ]
 
     def _cell(self, row: Row, system: System) -> str:
-        pairs = [(one[OWN][row], one[system][row]) for one in self.rounds if row in one[system]]
-        if not pairs:
-            return report.NOTHING
-        if self.is_relative:
-            return report.number(
-                statistics.median(theirs / own if row.is_cost else own / theirs for own, theirs in pairs)
-            )
-        return f"{report.number(statistics.median(theirs for _, theirs in pairs))} {row.unit}"
+        samples = [one[system][row] for one in self.rounds if row in one[system]]
+        return f"{report.number(statistics.median(samples))} {row.unit}" if samples else report.NOTHING
 
     def notes(self) -> Iterator[str]:
-        if self.is_relative:
-            yield (
-                f"How to read it: each cell is the ratio between {OWN.name} and the column's system: above 1, they are "
-                "better; below 1, the other system is."
-            )
         yield "An acknowledged record is\n\n" + "\n".join(f"- {one.name}: {one.acknowledged}" for one in SYSTEMS)
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors for servers and client, load "
@@ -287,7 +274,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: %(default)s")
     parser.add_argument("--records", type=int, default=100_000, metavar="N", help="of a round; default: %(default)s")
     parser.add_argument("--kills", type=int, default=3, metavar="N", help="of a round; default: %(default)s")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the ratios into this page")
+    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where the data lies: the disk that is measured")
     options = parser.parse_args(arguments)
     outcome = Outcome(options.kills)
@@ -302,7 +289,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
             outcome.rounds.append(figures)
     report.show(outcome)
     if options.markdown:
-        outcome.is_relative = True
         report.renew(options.markdown, outcome, MARK)
     return 0
 

@@ -1,7 +1,6 @@
 """The outcome as one table, for a terminal and for a page, and as JSON.
 
-kafkalite's column has its figures; the column of a peer says how many times as good kafkalite was: the median of the
-rounds' own ratios, which a slow minute of the machine changes less than it changes the figures.
+Each column has a system's median. The columns of the peers add its ratio to kafkalite's.
 """
 
 import os
@@ -16,10 +15,7 @@ from typing import Any, Protocol
 from tests.benchmarks.experiments import Effort, Row
 from tests.benchmarks.peers import PEERS, Kafkalite, Machine, Peer
 
-HOW_TO_READ = (
-    "How to read it: the first column is kafkalite's measurement. The other columns are ratios between kafkalite and "
-    "each alternative: above 1, kafkalite is better; below 1, the alternative is."
-)
+HOW_TO_READ = "In parentheses: the measurement divided by kafkalite's."
 BEGIN = "<!-- benchmarks: `python -m tests.benchmarks --markdown` writes what follows -->"
 END = "<!-- end of benchmarks -->"
 PIPED_COLUMNS = 140
@@ -50,13 +46,8 @@ class Outcome:
         for row, figure in zip(rows, figures, strict=True):
             self.rows.setdefault(row, {}).setdefault(peer, []).append(figure)
 
-    def ratios(self, row: Row, peer: type[Peer]) -> list[float]:
-        """How many times as good kafkalite was, by round."""
-        pairs = zip(self.rows[row][Kafkalite], self.rows[row][peer], strict=True)
-        return [theirs / own if row.is_cost else own / theirs for own, theirs in pairs]
-
     def notes(self) -> Iterator[str]:
-        """What a reader has to know about these figures."""
+        """What a reader has to know about these measurements."""
         yield HOW_TO_READ
         versions = ", ".join(
             f"{peer.name} {peer.version()}" for peer in self.peers if peer not in (Machine, *self.missing)
@@ -74,11 +65,14 @@ class Outcome:
         peers = [peer for peer in self.peers if peer not in self.missing]
         lines = [["", *(peer.name for peer in peers)]]
         for row, samples in self.rows.items():
-            own = f"{number(statistics.median(samples[Kafkalite]))} {row.unit}"
-            ratios = (
-                number(statistics.median(self.ratios(row, peer))) if peer in samples else NOTHING for peer in peers[1:]
+            medians = {peer: statistics.median(each) for peer, each in samples.items()}
+            cells = (
+                f"{number(medians[peer])} ({ratio(medians[peer] / medians[Kafkalite])}x)"
+                if peer in medians
+                else NOTHING
+                for peer in peers[1:]
             )
-            lines.append([row.name, own, *ratios])
+            lines.append([f"{row.name}, {row.unit}", number(medians[Kafkalite]), *cells])
         return lines
 
     def document(self) -> dict[str, Any]:
@@ -91,9 +85,6 @@ class Outcome:
                     "less_is_better": row.is_cost,
                     "samples": {peer.name: figures for peer, figures in samples.items()},
                     "medians": {peer.name: statistics.median(figures) for peer, figures in samples.items()},
-                    "kafkalite_is_better_by": {
-                        peer.name: statistics.median(self.ratios(row, peer)) for peer in samples if peer != Kafkalite
-                    },
                 }
                 for row, samples in self.rows.items()
             },
@@ -104,6 +95,10 @@ def number(value: float) -> str:
     if value >= 100:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
+
+
+def ratio(value: float) -> str:
+    return f"{value:.0f}" if value >= 10 else f"{value:.1f}" if value >= 0.95 else f"{value:.2f}"
 
 
 def markdown(outcome: Report) -> str:

@@ -2,8 +2,8 @@
 
 Both servers run at the same time and take turns, so that a slow minute of the machine meets both. The client is
 confluent-kafka, on the same machine, with records of 100 bytes in one partition. Apache Kafka has a heap of 512 MB.
-With `--durability commit`, both flush before each acknowledgment (Kafka: `flush.messages=1`). Otherwise Kafka leaves
-flushing to the system.
+In the flushed rows, both flush before each acknowledgment (`durability="commit"`; Kafka: `flush.messages=1`). In the
+unflushed rows, kafkalite has `durability="interval"`, and Kafka leaves flushing to the operating system.
 Needs `java` and `mvn`; `KAFKALITE_KAFKA_JARS` names a directory that keeps the jars.
 
 `--long-polls` measures only the broker's CPU time for one record, while 500 fetches wait on other topics.
@@ -18,7 +18,8 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -26,6 +27,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
 from kafkalite.protocol.apis.fetch import FETCH
+from tests.benchmarks import report
 from tests.benchmarks.experiments import percentile
 from tests.default.server.kit import BY_NAME, fetch_request
 from tests.kit.apache_kafka import Broker, apache_kafka, free_port, running
@@ -42,6 +44,10 @@ LONG_POLLS = 500
 QUIET_TOPICS = [f"quiet-{number}" for number in range(50)]
 AWAITED = 500
 PAUSE_S = 0.01
+KAFKA = "4.3.2"
+LEVELS = {"flushed": "commit", "unflushed": "interval"}
+MARK = "<!-- server: `python -m tests.benchmarks.server --markdown` writes what follows -->"
+STARTUP_MARK = "<!-- startup: `python -m tests.benchmarks.server --startup --markdown` writes what follows -->"
 
 
 def produce(bootstrap: str, topic: str, count: int, value: bytes = VALUE) -> float:
@@ -124,12 +130,34 @@ def start_test_broker() -> float:
     return elapsed_ms
 
 
-def print_startup() -> None:
-    load = os.getloadavg()[0]
+@dataclass
+class Outcome:
+    """Medians by row: kafkalite's, then Apache Kafka's if it was measured."""
+
+    details: str
+    load: float = field(default_factory=lambda: os.getloadavg()[0])
+    rows: dict[str, Sequence[float]] = field(default_factory=dict)
+
+    def table(self) -> list[list[str]]:
+        lines = [
+            [name, *map(report.number, (own, *kafka)), *(report.number(own / one) for one in kafka)]
+            for name, (own, *kafka) in self.rows.items()
+        ]
+        return [["", "kafkalite", "Apache Kafka", "kafkalite / Kafka"][: len(lines[0])], *lines]
+
+    def notes(self) -> Iterator[str]:
+        yield (
+            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start; "
+            f"kafkalite {kafkalite.__version__}. {self.details}"
+        )
+
+
+def measure_startup() -> Outcome:
+    outcome = Outcome(f"The median is that of {STARTS} starts.")
     first, *later = (start_test_broker() for _ in range(1 + STARTS))
-    print(f"first start, including imports: {first:.0f} ms")
-    print(f"later starts, median of {STARTS}: {statistics.median(later):.1f} ms")
-    print(f"Load {load:.1f} at the start.")
+    outcome.rows["first broker in a process, with the server's imports, ms"] = [first]
+    outcome.rows["each later broker: median, ms"] = [statistics.median(later)]
+    return outcome
 
 
 def cpu_seconds(broker: Broker) -> float:
@@ -170,7 +198,8 @@ def cpu_per_record(broker: Broker, settings: Mapping[str, str], long_polls: int)
 
 def long_poll_round(broker: Broker, settings: Mapping[str, str]) -> dict[str, float]:
     return {
-        f"one record, {count} idle polls, CPU µs": cpu_per_record(broker, settings, count) for count in (0, LONG_POLLS)
+        f"one record beside {count} idle long polls, CPU µs": cpu_per_record(broker, settings, count)
+        for count in (0, LONG_POLLS)
     }
 
 
@@ -184,37 +213,26 @@ def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[st
     singles = acknowledge(broker.bootstrap, topic)
     transacted = transact(broker.bootstrap, topic)
     return {
-        "start, ms": broker.start_s * 1000,
-        "produce, records/s": produced,
-        "produce, broker CPU ns/record": max(used, 0.01) / count * 1e9,
+        "one record acknowledged: median, µs": statistics.median(singles),
+        "one record acknowledged: p99, µs": percentile(singles, 0.99),
+        "transactions of one record, per second": transacted,
+        f"one record in each of {PARTITIONS:,} partitions, ms": spread(broker.bootstrap),
+        "produce in batches, records/s": produced,
+        "produce in batches, CPU ns per record": max(used, 0.01) / count * 1e9,
         "consume, records/s": consumed,
-        "one record acknowledged, median, µs": statistics.median(singles),
-        "one record acknowledged, p99, µs": percentile(singles, 0.99),
-        f"one in each of {PARTITIONS:,} partitions, ms": spread(broker.bootstrap),
-        "transactions/s": transacted,
-        "memory after it, MB": broker.memory_mb(),
+        "process startup, ms": broker.start_s * 1000,
+        "memory, MB": broker.memory_mb(),
     } | long_poll_round(broker, settings)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.server", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: %(default)s")
-    parser.add_argument("--records", type=int, default=300_000, metavar="N", help="of a round; default: %(default)s")
-    durability = ("commit", "interval", "none")
-    parser.add_argument("--durability", choices=durability, default="commit", help="default: %(default)s")
-    parser.add_argument("--startup", action="store_true", help="measure only the startup time of the test broker")
-    parser.add_argument("--long-polls", action="store_true", help="measure only the cost of idle long polls")
-    options = parser.parse_args()
-    if options.startup:
-        print_startup()
-        return
-    load = os.getloadavg()[0]
+def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float]]:
+    """Run both brokers at one level of durability, and return the medians of their rounds."""
     with tempfile.TemporaryDirectory() as directory:
         home, port = Path(directory), free_port()
-        kafkalite.connect(home / "shop.klite", durability=options.durability).close()
+        kafkalite.connect(home / "shop.klite", durability=LEVELS[level]).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
-        with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version="4.3.2") as kafka:
-            brokers = [(own, {}), (kafka, {"flush.messages": "1"} if options.durability == "commit" else {})]
+        with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version=KAFKA) as kafka:
+            brokers = [(own, {}), (kafka, {"flush.messages": "1"} if level == "flushed" else {})]
             for broker, settings in brokers:
                 create_many(broker.bootstrap, settings)
             rounds = [
@@ -226,13 +244,31 @@ def main() -> None:
                 ]
                 for _ in range(options.rounds)
             ]
-    print(f"{'':36} {'kafkalite':>12} {'Apache Kafka':>12} {'ratio':>7}")
-    for name in rounds[0][0]:
-        own_figure, kafka_figure = (statistics.median(one[side][name] for one in rounds) for side in (0, 1))
-        ratio = statistics.median(ours[name] / theirs[name] for ours, theirs in rounds)
-        print(f"{name:36} {own_figure:12,.0f} {kafka_figure:12,.0f} {ratio:7.2f}")
-    print("The ratio is kafkalite's figure by Apache Kafka's.")
-    print(f"Medians of {options.rounds} rounds, durability {options.durability}; load {load:.1f} at the start.")
+    return {
+        f"{level}: {name}": [statistics.median(one[side][name] for one in rounds) for side in (0, 1)]
+        for name in rounds[0][0]
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.server", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: %(default)s")
+    parser.add_argument("--records", type=int, default=300_000, metavar="N", help="of a round; default: %(default)s")
+    parser.add_argument("--only", choices=LEVELS, help="measure only this level of durability")
+    parser.add_argument("--startup", action="store_true", help="measure only the startup time of the test broker")
+    parser.add_argument("--long-polls", action="store_true", help="measure only the cost of idle long polls")
+    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
+    options = parser.parse_args()
+    if options.startup:
+        outcome = measure_startup()
+    else:
+        outcome = Outcome(f"Apache Kafka {KAFKA}. Medians of {options.rounds} rounds of {options.records:,} records.")
+        for level in [options.only] if options.only else LEVELS:
+            sys.stderr.write(f"{level} ...\n")
+            outcome.rows |= compare(level, options)
+    report.show(outcome)
+    if options.markdown:
+        report.renew(options.markdown, outcome, STARTUP_MARK if options.startup else MARK)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 import kafkalite
-from tests.benchmarks import appends, events, growth, replicas, report
+from tests.benchmarks import appends, events, growth, replicas, report, server, summary
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -88,9 +88,30 @@ def test_the_ratio_of_the_event_store_is_kafkalites_cost_over_sqlites() -> None:
     assert outcome.table()[1:] == [["both", "2.00 µs", "4.00 µs", "0.50"], ["one", "2.00 s", "-", "-"]]
 
 
-def test_a_ratio_above_one_is_in_favour_of_kafkalite_for_rates_and_for_costs(outcome: report.Outcome) -> None:
-    assert outcome.ratios(RATE, Sqlite) == [0.5]
-    assert outcome.ratios(COST, Sqlite) == [2.0]
+def test_a_peers_cell_has_its_measurement_and_the_ratio_to_kafkalites(outcome: report.Outcome) -> None:
+    assert [line[:3] for line in outcome.table()[1:]] == [
+        ["rate, 1/s", "2.00", "4.00 (2.0x)"],
+        ["cost, µs", "2.00", "4.00 (2.0x)"],
+    ]
+
+
+def test_the_ratio_of_the_server_is_kafkalites_measurement_over_kafkas() -> None:
+    assert server.Outcome("", rows={"both": [2, 4]}).table()[1:] == [["both", "2.00", "4.00", "0.50"]]
+    assert server.Outcome("", rows={"one": [2]}).table() == [["", "kafkalite"], ["one", "2.00"]]
+
+
+def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:
+    image, readme = tmp_path / "chart.svg", tmp_path / "README.md"
+    readme.write_text(f"before\n{summary.MARK}\nold\n{report.END}\nafter\n")
+    summary.main(PAGE, image, readme)
+    assert image.read_text("utf-8") == summary.CHART.read_text("utf-8")
+    assert readme.read_text("utf-8").removeprefix("before").removesuffix("after\n") in summary.README.read_text("utf-8")
+
+
+def test_the_bars_of_the_chart_are_proportional() -> None:
+    parts = "".join(summary.draw(summary.PANELS[0], {"kafkalite": "500", "SQLite": "2,000"}))
+    widths = [float(bar.attrib["width"]) for bar in ET.fromstring(f"<g>{parts}</g>").iter("rect")]
+    assert widths == [summary.BARS / 4, summary.BARS]
 
 
 def test_a_missing_peer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,7 +131,7 @@ def test_without_rich_the_table_is_markdown(
 ) -> None:
     monkeypatch.setitem(sys.modules, "rich.console", None)
     report.show(outcome)
-    assert "| rate |  2.00 1/s |   0.50 |" in capsys.readouterr().out
+    assert "| rate, 1/s |      2.00 | 4.00 (2.0x) |" in capsys.readouterr().out
 
 
 def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: Path) -> None:
@@ -134,19 +155,16 @@ def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: P
 
 def test_the_page_shows_every_row() -> None:
     page = PAGE.read_text("utf-8")
-    assert [row.name for one in EXPERIMENTS for row in one.rows if f"| {row.name} " not in page] == []
+    assert [row.name for one in EXPERIMENTS for row in one.rows if f"| {row.name}, {row.unit} " not in page] == []
 
 
-def test_on_a_page_three_hosts_are_compared_by_ratios_above_one_in_their_favour() -> None:
+def test_three_hosts_are_shown_beside_each_other_system() -> None:
     own, alone, *brokers = replicas.SYSTEMS
-    figures = {own: {replicas.MEDIAN: 2.0, replicas.RECORDS: 2.0, replicas.OUTAGE: 2.0}}
-    figures |= {one: {replicas.MEDIAN: 4.0, replicas.RECORDS: 4.0, replicas.OUTAGE: 8.0} for one in brokers}
-    figures[alone] = {replicas.MEDIAN: 1.0, replicas.RECORDS: 1.0}
-    outcome = replicas.Outcome(kills=1, is_relative=True, rounds=[figures])
-    lines = {name: cells for name, *cells in outcome.table()}
-    assert lines[replicas.MEDIAN.name] == ["0.50", "2.00", "2.00"]
-    assert lines[replicas.RECORDS.name] == ["2.00", "0.50", "0.50"]
-    assert lines[replicas.OUTAGE.name] == [report.NOTHING, "4.00", "4.00"]
+    measured = {one: {replicas.MEDIAN: 4.0, replicas.OUTAGE: 8.0} for one in brokers}
+    measured |= {own: {replicas.MEDIAN: 2.0, replicas.OUTAGE: 3.0}, alone: {replicas.MEDIAN: 1.0}}
+    lines = {name: cells for name, *cells in replicas.Outcome(kills=1, rounds=[measured]).table()}
+    assert lines[replicas.MEDIAN.name] == ["2.00 µs", "1.00 µs", "4.00 µs", "4.00 µs"]
+    assert lines[replicas.OUTAGE.name] == ["3.00 ms", report.NOTHING, "8.00 ms", "8.00 ms"]
 
 
 def test_the_page_has_a_place_for_three_hosts() -> None:

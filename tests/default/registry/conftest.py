@@ -22,5 +22,5 @@ def registry(store: kafkalite.Store) -> Iterator[Registry]:
 
 @pytest.fixture
 def client(registry: Registry) -> Iterator[SchemaRegistryClient]:
-    with SchemaRegistryClient({"url": registry.url}) as connected:
+    with SchemaRegistryClient({"url": registry.url, "ssl.ca.location": False}) as connected:  # CAs load slowly
         yield connected

@@ -340,7 +340,7 @@ class World:
             holders = [name for name, hand in self.hands.items() if offset in hand]
             assert holders == [], f"{offset} is in the hands of {holders} as well as {owner}"
             self.deliveries[offset] += 1
-            assert self.deliveries[offset] == output.delivery_count <= self.most
+            assert self.deliveries[offset] == output.delivery_count <= self.most, "the delivery_count is right"
             self.hands[owner][offset] = output.until_ms
 
     def finish(self, offset: int, how: str) -> None:

@@ -196,6 +196,8 @@ def test_invalid_index_file_is_rejected(tmp_path: Path) -> None:
 
 
 def test_a_process_has_room_for_more_than_128_open_indexes(tmp_path: Path) -> None:
+    """Their maps must fit its address space."""
+    disk.raise_open_file_limit()  # macOS starts with 256
     opened: list[Index] = []
     try:
         for number in range(130):
