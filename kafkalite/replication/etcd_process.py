@@ -90,6 +90,7 @@ class EtcdProcess:
         """Start etcd, and restart it whenever it exits unexpectedly."""
         while _is_listening(self._me) and not self._ending.wait(SHUTDOWN_SECONDS):
             pass
+        self.has_data = self._finds_data()  # the process that had the port may have been something else
         while (state := self._state()) is not None:
             try:
                 self._refuse_links()

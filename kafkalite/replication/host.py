@@ -69,6 +69,7 @@ T = TypeVar("T")
 MIN_HOSTS: Final = 3
 NEW_HOST: Final = "waits for all hosts"
 """The role that a host without etcd data reports until etcd responds; see `EtcdProcess`."""
+WAITS_FOR_ETCD: Final = "waits for etcd"
 WAITS_FOR_COPY: Final = "waits for a copy"
 COPY_SECONDS: Final = 30.0
 """Seconds that a host waits for a copy before it checks its own store again."""
@@ -194,8 +195,7 @@ class Host:
             self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
         try:
-            role = NEW_HOST if self._own_etcd is not None and not self._own_etcd.has_data else "waits for etcd"
-            with self._serving_status(role):
+            with self._serving_status(WAITS_FOR_ETCD):
                 self._record(etcd)
             while not self._ending.is_set():
                 if self._run_store(etcd) and not self._ending.is_set():
@@ -237,9 +237,10 @@ class Host:
             if greeting.kind == HELLO:
                 on_hello(connection, greeting)
             elif greeting.kind == STATUS:
+                is_new = self._role == WAITS_FOR_ETCD and self._own_etcd is not None and not self._own_etcd.has_data
                 status = json_body(
-                    role=self._role, members=addresses(self.members), epoch=self._stored_epoch(),
-                    problem=self._problem, versions=own_versions(),
+                    role=NEW_HOST if is_new else self._role, members=addresses(self.members),
+                    epoch=self._stored_epoch(), problem=self._problem, versions=own_versions(),
                 )  # fmt: skip
                 connection.send(Message(STATUS, body=status))
 

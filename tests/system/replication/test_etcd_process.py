@@ -127,12 +127,16 @@ def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_cha
 
 @needs_etcd
 @pytest.mark.full
-def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_port_taken", [False, True], ids=["free", "while another process has etcd's port"])
+def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path, *, is_port_taken: bool) -> None:
     peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
     hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
     with ThreadPoolExecutor() as pool:
         try:
-            running = [pool.submit(hosts[name].run) for name in "ab"]
+            first = hosts["a"].members["a"]
+            with socket.create_server((first.host, first.port + 2)) if is_port_taken else contextlib.nullcontext():
+                running = [pool.submit(hosts[name].run) for name in "ab"]
+                until(lambda: request_status(first).get("role"))
             until(lambda: all(request_status(hosts[name].members[name]).get("role") == NEW_HOST for name in "ab"))
             running.append(pool.submit(hosts["c"].run))
             until(lambda: len(request_status(hosts["a"].members["a"]).get("in_sync", ())) == 3)
