@@ -45,5 +45,5 @@ def test_the_guide_quotes_the_examples() -> None:
     page = (ROOT / "docs/how-to/broker-for-tests.md").read_text()
     sources = {"java": "java/src/test/java/OrdersTest.java", "go": "go/orders_test.go", "bash": "with-broker.sh"}
     for language, source in sources.items():
-        (quoted,) = re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
+        (quoted,) = re.findall(rf"```{language}\b[^\n]*\n(.*?)```", page, re.DOTALL)
         assert "".join(quoted.split()) in "".join((EXAMPLES / source).read_text().split())
