@@ -30,8 +30,6 @@ from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
 
 SEARCH_SECONDS: Final = 1.0
-FAST_ROUND_SECONDS: Final = 0.25
-"""Windows grow only while a round takes less than this."""
 HIT_CONTEXT: Final = 16
 """The number of characters that are shown on each side of a search hit."""
 
@@ -218,10 +216,9 @@ def search(
     taken: list[_Entry] = []
     pending = [scan for scan in scans.values() if scan.unread]
     while pending and (deadline is None or monotonic() < deadline):
-        started = monotonic()
         _read_windows(topic, pending, matches, describe, backward=backward)
         deadline = deadline or monotonic() + SEARCH_SECONDS  # the first round alone may be slow
-        for scan in pending if monotonic() - started < FAST_ROUND_SECONDS else ():
+        for scan in pending:
             scan.window *= 2
         taken, pending = _next_matches(scans, limit)
     for entry in taken:

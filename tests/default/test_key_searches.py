@@ -1,6 +1,7 @@
 """SQL, `consume --key` and the console look up a key in the key index. The reference is a topic without one."""
 
 import json
+import math
 import uuid
 from collections.abc import Iterator
 from functools import partial
@@ -161,7 +162,8 @@ def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: 
 
 
 @pytest.mark.slow
-def test_consume_and_the_console_cost_what_the_key_has(local: Store) -> None:
+def test_consume_and_the_console_cost_what_the_key_has(local: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.console.search.SEARCH_SECONDS", math.inf)  # a timeout would add a page
     names = [crowded(local, size) for size in SIZES]
     for options in ((), ("-o", "-2"), ("-o", "+1"), ("-o", "-2", "-p", "0")):
         assert consumed(local, names[0], "-k", "7", *options)

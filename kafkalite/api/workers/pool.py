@@ -747,14 +747,19 @@ class _Pool:
         self._stop()
 
     def _stop(self) -> None:
-        """Ask all workers to exit, and start no more."""
+        """Ask all workers to exit, and start no more.
+
+        The signal stops a worker before its next record. The message stops one that waits: Python does not notice a
+        signal that arrives just before a wait begins.
+        """
         self._is_stopping = True
         for slot in self._slots:
             if slot.process is None:
                 slot.has_ended = True
-            elif signals.CAN_SEND:  # a signal also ends a lifespan's sleep
+                continue
+            if signals.CAN_SEND:
                 slot.process.terminate()
-            elif slot.connection is not None:
+            if slot.connection is not None:
                 with suppress(OSError):  # the worker has exited
                     slot.connection.send(None)
 

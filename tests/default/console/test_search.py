@@ -1,7 +1,9 @@
 """Searches return every match once, in order of time. The reference is a plain read of the topic."""
 
 import json
+import itertools
 import random
+from unittest.mock import Mock
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -54,6 +56,15 @@ def test_uneven_partitions_are_merged_by_time(
         expected = [one for one in everything if text.encode() in (one.value or b"") + b" " + (one.key or b"")]
         assert found(topic, "oldest", RecordFilter(text=text), limit=limit) == expected
         assert found(topic, "newest", RecordFilter(text=text), limit=limit) == expected[::-1]
+
+
+def test_windows_grow_even_if_each_round_is_slow(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a search over a slow connection would need a round trip for every few records."""
+    topic = store.topic("orders")
+    topic.append_many([b""] * 1000)
+    monkeypatch.setattr(searching, "monotonic", Mock(side_effect=itertools.count(0, 0.3)))
+    matches = RecordFilter(text="no such text").matches
+    assert searching.search(topic, {0: 0}, matches, Mock(), 10, backward=False).searched == 10 + 20 + 40 + 80
 
 
 def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Store) -> None:

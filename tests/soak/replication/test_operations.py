@@ -32,8 +32,8 @@ from tests.kit.cluster import free_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
 
 ROOT = Path(__file__).parents[3]
-PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "f721cc67")
-"""By default, the first commit with the current format."""
+PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "1b25d71e")
+"""By default, an earlier commit with the format and the extension APIs of the first release."""
 WRITES_PER_STEP = 100
 PREVIOUS_CLIENT = """
 import sys, kafkalite

@@ -83,6 +83,16 @@ def test_a_running_pool_outlasts_workers_that_cannot_join(store: kafkalite.Store
 
 @not_on_clusters
 @both_kinds
+@both_handlers
+def test_a_waiting_worker_that_misses_the_signal_stops(store: kafkalite.Store, is_queue: bool, handler: Any) -> None:
+    join: Any = store.share_group if is_queue else store.consumer_group
+    with running(join("g", fill(store, [b"a"])), handler, lifespan=handlers.missing_sigterm):
+        until(lambda: values("handled") == ["a"])
+    assert values("closed") == ["missed"]
+
+
+@not_on_clusters
+@both_kinds
 def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
     store.topic("dead")
     fill(store, [b"bad"])

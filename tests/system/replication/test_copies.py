@@ -71,7 +71,8 @@ def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: P
     expected, copy, path = healthy.values("c"), healthy.node("c").copy, tmp_path / "c"
     healthy.stop("c")
     if damage == "last segment":
-        os.truncate(max(path.glob("*.segment")), 0)
+        in_use = (one for one in path.glob("*.segment") if one.read_bytes().startswith(segment.MAGIC))
+        os.truncate(max(in_use), 0)  # the next one may already be prepared, and has no data
     elif damage == "superblock":
         (path / "superblock").write_bytes(b"?" * 8192)
     else:

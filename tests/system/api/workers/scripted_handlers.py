@@ -3,6 +3,8 @@
 import asyncio
 import atexit
 import os
+import signal
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -107,6 +109,14 @@ def lifespan() -> Iterator[str]:
     _note("opened", "plain")
     yield str(os.getpid())
     _note("closed", len(values("handled")))
+
+
+def missing_sigterm() -> Iterator[None]:
+    """Behave like a main thread that began to wait just after the signal arrived."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    yield
+    _note("closed", "missed")
 
 
 async def store_lifespan() -> AsyncIterator[Any]:
