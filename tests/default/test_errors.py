@@ -3,6 +3,8 @@
 import inspect
 import pickle
 
+import pytest
+
 from kafkalite import errors
 from kafkalite.errors import ERRORS, KafkaliteError
 from tests.kit.table import for_each
@@ -139,6 +141,7 @@ def test_errors_lists_every_error_class() -> None:
     assert set(errors.__all__) == {"ERRORS", *(row.__name__ for row in ERRORS)}
 
 
+@pytest.mark.slow
 def test_errors_is_in_source_order() -> None:
     lines = [inspect.getsourcelines(row)[1] for row in ERRORS]
     assert lines == sorted(lines)

@@ -68,6 +68,7 @@ def same_rows(store: Store, condition: str, **types: Any) -> list[Any]:
     return found[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["delete", pytest.param("compact", marks=pytest.mark.slow)])
 def test_sql_finds_what_a_scan_finds(store: Store, local: Store, policy: str) -> None:
     twins(local, KEYS[:-1] if policy == "compact" else KEYS, cleanup_policy=policy)

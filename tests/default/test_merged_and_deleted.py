@@ -128,6 +128,7 @@ def test_persistent_queries_pass_gaps(store: Store) -> None:
         assert [row["lag"] for row in store.sql("SHOW QUERIES")] == [0]
 
 
+@pytest.mark.slow
 def test_readers_continue_across_a_merge(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 5)
     topic = add(store, 1200, [b"a"])
@@ -196,6 +197,7 @@ def test_a_merge_during_a_share_fetch_loses_no_job(
     assert jobs == [(b'{"n":%d}' % offset, 1 + (offset == 1)) for offset in (1, 3, 4, 5)]
 
 
+@pytest.mark.slow
 def test_a_share_group_decompresses_a_merged_batch_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def work(name: str) -> None:
         with store.share_group(name, name) as queue:

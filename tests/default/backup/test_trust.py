@@ -156,6 +156,7 @@ def test_a_store_whose_repair_lost_uploaded_segments_keeps_the_url(tmp_path: Pat
     site.assert_restores()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_a_claim_does_not_serve_a_copy_from_another_url(
     site: Site, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, is_shared: bool

@@ -1,12 +1,12 @@
 """Searches return every match once, in order of time. The reference is a plain read of the topic."""
 
-import json
 import itertools
+import json
 import random
-from unittest.mock import Mock
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -37,6 +37,7 @@ def found(topic: Raw, position: str, wanted: RecordFilter, at: str = "", limit: 
     return [one for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for one in page]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(6))
 def test_uneven_partitions_are_merged_by_time(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, number: int

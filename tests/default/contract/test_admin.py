@@ -91,6 +91,7 @@ def test_brokers_count_their_partitions(target: str, store: kafkalite.Store) -> 
     until(lambda: added() == [(0, 3, 3)] * len(addresses[1:]) + [(3, 3, 3)] * len(addresses[:1]))
 
 
+@pytest.mark.slow
 def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
     orders = store.topic("orders", partitions=2, value=kafkalite.JSON)
     orders.append_many([{"item": item, "count": count} for item, count in (("tea", 1), ("jam", 2), ("tea", 4))])
@@ -100,6 +101,7 @@ def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
         assert sorted(orders.to_arrow().read_all()["count"].to_pylist()) == [1, 2, 4]
 
 
+@pytest.mark.slow
 @pytest.mark.matrix  # tests/system/sql/test_network.py covers a served store
 def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> None:
     source = store.topic("source", value=kafkalite.JSON)
@@ -115,6 +117,7 @@ def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> 
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.matrix
 def test_a_persistent_query_keeps_its_state_in_the_store(store: kafkalite.Store) -> None:
     from kafkalite.sql import QueryRunner

@@ -45,6 +45,7 @@ def increment(transaction: kafkalite.Transaction, table: Table, key: str) -> Non
     transaction.send(table, (value_of(transaction.get(table, key)) or 0) + 1, key=key)
 
 
+@pytest.mark.slow
 @needs_kafkalite
 @pytest.mark.parametrize("connect", ["blocking", pytest.param("asyncio", marks=pytest.mark.full)], indirect=True)
 def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkalite.Store) -> None:

@@ -105,6 +105,7 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
     assert [len(list(copy.read(number))) for number in range(3)] == [15, 9, 0]  # a partition keeps its place
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [(1, 1), (1, 3), (3, 2)])
 def test_sources_with_the_same_names_share_a_topic(gateway: Gateway, center: Store, counts: tuple[int, int]) -> None:
     a, b = gateway("a", partitions=counts[0]), gateway("b", partitions=counts[1], retention_ms=10**9)

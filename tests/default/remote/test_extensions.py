@@ -112,6 +112,7 @@ def values(store: kafkalite.Store) -> list[bytes | None]:
     return [record.value for record in store.topic("t").read()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", CUTS, ids=lambda cut: f"{cut.where}-{cut.share}")
 def test_a_cut_connection_ends_in_the_first_outcomes(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState, cut: Cut
@@ -131,6 +132,7 @@ def test_a_cut_connection_ends_in_the_first_outcomes(
     assert values(store) == [b"%d" % n for n in range(7)] + [b"a", b"b"] * 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["request", "response"])
 @pytest.mark.parametrize("extra", ["nothing", "record", "scheduled record"])
 def test_a_cancellation_that_is_sent_again_has_its_first_outcome(

@@ -3,6 +3,8 @@
 import random
 from collections.abc import Sequence
 
+import pytest
+
 from tests.default.replication.model import SCENARIOS, World
 
 STEPS = 400
@@ -20,5 +22,6 @@ def harm(broken: str, worlds: int, scenarios: Sequence[str] = SCENARIOS) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_rules_hold() -> None:
     assert harm("", 200) == ""

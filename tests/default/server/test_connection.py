@@ -121,6 +121,7 @@ def test_a_hostile_client_ends_its_connection_only(
     assert produce(client, "orders", sent(b"one")).error_code == 0
 
 
+@pytest.mark.slow
 def test_an_incomplete_request_times_out(
     client: WireClient, server: Server, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,7 @@ def events(store: kafkalite.Store) -> kafkalite.Topic[bytes, Any]:
     return topic
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("events")
 def test_only_a_query_that_can_tell_them_from_rows_has_tombstones(store: kafkalite.Store) -> None:
     def check(text: str, expected: int) -> None:

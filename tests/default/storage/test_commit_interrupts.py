@@ -113,6 +113,7 @@ def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, 
     assert at > 50
 
 
+@pytest.mark.slow
 def test_interrupt_during_map_growth_loses_and_duplicates_nothing(
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,

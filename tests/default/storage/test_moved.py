@@ -45,6 +45,7 @@ def remove(path: Path) -> None:
         shutil.rmtree(one) if one.is_dir() else one.unlink()
 
 
+@pytest.mark.slow
 def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
     path: Path, tmp_path: Path, open_store: OpenStore
 ) -> None:

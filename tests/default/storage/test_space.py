@@ -62,6 +62,7 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
     return open_store(path, max_store_bytes=BOUND, durability="none")
 
 
+@pytest.mark.slow
 def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: kafkalite.Store, path: Path) -> None:
     clicks, kept = store.topic("clicks", retention_bytes=MIB), store.topic("kept")
     with bounded(path):
@@ -73,6 +74,7 @@ def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: ka
     assert len(list(clicks.read())) >= MIB // len(VALUE)
 
 
+@pytest.mark.slow
 def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     store: kafkalite.Store, path: Path
 ) -> None:
@@ -98,6 +100,7 @@ def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_holes", [True, False])
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_reopening_a_full_store_does_not_use_up_its_reserve(
@@ -126,6 +129,7 @@ def test_reopening_a_full_store_does_not_use_up_its_reserve(
         store.topic("t").append(VALUE)
 
 
+@pytest.mark.slow
 def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafkalite.Store, path: Path) -> None:
     table, chooser = store.topic("table", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0), random.Random(1)
     latest = {}
@@ -152,6 +156,7 @@ def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: k
         assert len(list(group.records(until="end"))) == count
 
 
+@pytest.mark.slow
 def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_the_reserve(
     store: kafkalite.Store, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +180,7 @@ def test_an_index_within_its_first_map_is_not_copied(store: kafkalite.Store, pat
     assert (disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)) == before
 
 
+@pytest.mark.slow
 def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
     store = open_store(path, durability="none")
     if path.is_file() and not has("holes"):
@@ -299,6 +305,7 @@ def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Op
     assert record.offset == count - 1
 
 
+@pytest.mark.slow
 def test_a_rebuilt_index_is_shrunk_to_fit_the_bound(store: kafkalite.Store, open_store: Open, path: Path) -> None:
     topic, chooser = store.topic("t", key_index=True), random.Random(1)
     fill(lambda _: topic.append_many([b""] * 500, keys=[chooser.randbytes(16) for _ in range(500)]))
@@ -322,6 +329,7 @@ def test_a_store_whose_index_grows_first_gets_its_reserve(open_store: Open, path
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1000, 150_000])
 def test_the_cleaner_begins_no_rewrite_that_it_cannot_finish(store: kafkalite.Store, size: int) -> None:
     """An unfinished one frees nothing. It used up the reserve, and then no scheduled record could be delivered."""

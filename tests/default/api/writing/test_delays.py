@@ -72,6 +72,7 @@ def test_the_rows_of_a_deleted_topic_are_removed(store: Store, manual_clock: Man
     assert rows(store) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["delivery", "cancellation"])
 def test_a_record_is_either_canceled_or_delivered(
     store: Store, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, first: str
@@ -193,6 +194,7 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
     assert rows(store) == 0
 
 
+@pytest.mark.slow
 def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clock: ManualClock, seed: int) -> None:
     """Compared with a model: each record is canceled or in its topic from its due time on; jobs retry on time."""
     draw, path = random.Random(seed), tmp_path / "store.klite"

@@ -11,6 +11,7 @@ from tests.default.cli.conftest import Run
 from tests.default.local.read.waiting import on_wait
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "values"),
     [

@@ -84,6 +84,7 @@ def test_the_shell_works_without_a_history_file(type_in: Type, tmp_path: Path) -
     assert ("history will not be saved" in shown, "42" in shown, "too late" in shown) == (True, True, False)
 
 
+@pytest.mark.slow
 def test_a_huge_result_is_cut_off(type_in: Type) -> None:
     shown = type_in("FROM range(1000000000000);\r.maxrows 2\rSELECT repeat('12345 ', 100000) FROM range(2);\r")
     assert "   39\nfirst 40 rows (time)\nThere are more rows" in shown

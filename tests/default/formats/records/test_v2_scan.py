@@ -68,6 +68,7 @@ def compare(seed: int, cases: int) -> int:
     return valid
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not kafka_v2.HAS_C_CHECK, reason="the C module was not built")
 def test_both_versions_accept_the_same_batches() -> None:
     assert 200 < compare(1, 1500) < 1000

@@ -199,6 +199,7 @@ def history(paths: dict[World, tuple[World | None, str]], world: World) -> list[
     return said[1:]
 
 
+@pytest.mark.slow
 def test_no_record_is_skipped_or_repeated_and_no_offset_rewound() -> None:
     assert first_wrong(has_rule=True) is None
 

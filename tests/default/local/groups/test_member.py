@@ -489,6 +489,7 @@ def test_a_topic_is_deleted_while_its_partitions_are_assigned(store: Store) -> N
         assert group.assignment == [FIRST]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [

@@ -125,6 +125,7 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
                 assert [record.offset for record in topic.read(partition, start=start, until=until)] == mine
 
 
+@pytest.mark.slow
 def test_a_time_finds_the_first_record_at_or_after_it_to_the_millisecond(store: Store) -> None:
     topic = store.topic("t")
     topic.append_many([b"v"] * 1000, timestamps_ms=range(RECENT, RECENT + 1000))
@@ -188,6 +189,7 @@ def test_a_naive_datetime_is_refused(store: Store, name: str, position: datetime
     assert f"{name}={position!r}" in str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "position",
     [-1, 2**63, 1.5, True, "first", "Earliest", b"end", [0], ("earliest",), {0: -1}, {0: "0"}, {0: None}],

@@ -443,6 +443,7 @@ def simulate_many(count: int, *, loses_locks: bool) -> Counter[str]:
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.matrix
 @pytest.mark.parametrize("loses_locks", [False, True])
 def test_no_record_is_lost_or_acquired_twice_or_delivered_too_often(loses_locks: bool) -> None:

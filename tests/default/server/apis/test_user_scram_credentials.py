@@ -85,6 +85,7 @@ def upsertion(**fields: Any) -> ScramCredentialUpsertion:
     return ScramCredentialUpsertion(**given | fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error_code", "changes"),
     [

@@ -389,6 +389,7 @@ class Reader:
         return self._groups.heartbeat(ConsumerGroupHeartbeatRequest(**given), "client", "/127.0.0.1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("round_", range(5))
 def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int) -> None:
     chance, store = random.Random(f"{seed} {round_}"), open_store(":memory:")

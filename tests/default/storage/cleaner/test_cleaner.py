@@ -362,6 +362,7 @@ def full_above(most: int) -> Callable[[int, int, int], None]:
 # Others at work
 
 
+@pytest.mark.slow
 def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=SEGMENT_BYTES, durability="interval")
     topic, kept = store.topic("t", retention_bytes=3 * len(VALUE)), store.topic("kept")

@@ -157,6 +157,7 @@ def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_cleaned_store_matches_the_model(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     tell(path, seed, monkeypatch, 60)

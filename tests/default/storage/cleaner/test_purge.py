@@ -101,6 +101,7 @@ def verify_purged(store: Store, path: Path, expected: object) -> None:
     assert store.check().ok
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "has_holes"), [("none", True), ("zstd", False)])
 def test_no_removed_value_is_left(
     open_store: OpenStore, path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, codec: str, has_holes: bool

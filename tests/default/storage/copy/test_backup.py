@@ -336,6 +336,7 @@ def strike(store: kafkalite.Store, target: Path, kind: Kind, at: int) -> tuple[I
     return fault, None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "name"), [("s.klite", "copy"), ("s", "copy.klite")])
 def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, source: str, name: str) -> None:
     target = tmp_path / name
@@ -369,6 +370,7 @@ def remove(target: Path) -> None:
     shutil.rmtree(f"{target}-unfinished", ignore_errors=True)
 
 
+@pytest.mark.slow
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "name"),

@@ -202,6 +202,7 @@ def go_through(twin: Twin, tmp_path: Path, seed: int, count: int) -> None:
         shutil.rmtree(tmp_path / str(number))
 
 
+@pytest.mark.slow
 @pytest.mark.matrix
 def test_after_random_damage_every_undamaged_batch_is_in_its_place(twin: Twin, tmp_path: Path) -> None:
     go_through(twin, tmp_path, 1, 40)
