@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+import pytest
+
 END: Final = 2
 MOST_EPOCHS: Final = 3
 """Nobody joins after so many changes of the group. (It holds with 5 as well, which takes some seconds.)"""
