@@ -246,6 +246,7 @@ class Topic(Generic[K, V]):
         Raises:
             TopicSettingsError: The topic has no key index.
             DeserializationError: The record does not match the topic's types.
+            OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.check_open()

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any, Final, Literal, NamedTuple
 
 from kafkalite.api.retries import Backoff
-from kafkalite.backend import Backend, ShareConfig, Subscription
+from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, Subscription
 from kafkalite.model import TopicPartition
 
 HANDLED, RETRIED, LETTERS, SERIAL = range(4)
@@ -72,6 +72,10 @@ class Job(NamedTuple):
     handling: Handling
     ends: dict[TopicPartition, int] | None = None
     """With until="end": the end offsets, when the pool started, of the partitions that had records."""
+
+    def attempt_text(self, number: int) -> str:
+        """Name an attempt for the log. The highest limit stands for none: such a handler applies its own."""
+        return f"attempt {number}" + ("" if self.max_attempts == MAX_DELIVERY_COUNT else f" of {self.max_attempts}")
 
 
 class History(NamedTuple):

@@ -718,7 +718,7 @@ class _Pool:
             self._histories[held.log_id] = History(held.offset, kills, held.attempt, due_ms)
         else:
             self._suspects.append((held.log_id, held.offset))
-        rarely.warning("worker %d: %s, attempt %d of %d", slot.number, text, held.attempt, self._job.max_attempts)
+        rarely.warning("worker %d: %s, %s", slot.number, text, self._job.attempt_text(held.attempt))
 
     def _count_kills(self, held: list[_Held]) -> str:
         """Count a worker's death against its in-flight records. Return text for the log."""

@@ -369,6 +369,6 @@ class WorkerProcess:
         if failure.is_deferred:
             return
         self._link.words[RETRIED] += 1
-        text = f"failed, attempt {attempt.number} of {self._job.max_attempts}: {failure.text}"
+        text = f"failed, {self._job.attempt_text(attempt.number)}: {failure.text}"
         text += f"; retrying in {round(seconds, 2):g} s"
         self._link.log(logging.WARNING, f"{position_text(attempt.record[:3])} {text}")

@@ -55,6 +55,7 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
         assert backend.cancel(canceled.id)
         with pool(tmp_path, "--workers", "2", "--burst") as command:
             command.succeed()
+        assert any("failed, attempt 1: RetryAfter" in line for line in command.complaints)  # not the group's limit
         for result in (*results.values(), doubled):
             result.refresh()
     assert {action: (one.status, one.attempts, errors_of(one)) for action, one in results.items()} == expected
