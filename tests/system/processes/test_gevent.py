@@ -1,5 +1,6 @@
 """kafkalite under gevent, whenever the application patches. The scenarios are in `gevent_app.py`."""
 
+import itertools
 import subprocess
 import sys
 from pathlib import Path
@@ -22,8 +23,13 @@ SCENARIOS = ("writers", "lock_wait", "waits", "heartbeats", "handles", "reopens"
 # A store that is already open keeps its native locks, and blocks while it waits for another process.
 CASES = [(start, one) for start in STARTS for one in SCENARIOS if (start, one) != (PATCHED_LAST, "lock_wait")]
 
+SAMPLE = set(zip(itertools.cycle(STARTS), SCENARIOS))
+"""Each start and each scenario at least once."""
 
-@pytest.mark.parametrize(("start", "scenario"), CASES)
+
+@pytest.mark.parametrize(
+    ("start", "scenario"), [one if one in SAMPLE else pytest.param(*one, marks=pytest.mark.full) for one in CASES]
+)
 def test_greenlets_run_while_kafkalite_waits(tmp_path: Path, start: str, scenario: str) -> None:
     command = [sys.executable, str(APP), str(tmp_path), start, scenario]
     done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)

@@ -259,7 +259,12 @@ def test_every_api_has_its_most_expensive_request() -> None:
     assert COSTLIEST.keys() == BY_NAME.keys()
 
 
-@pytest.mark.parametrize("name", COSTLIEST)
+SAMPLE = {"Produce", "Fetch", "OffsetCommit", "JoinGroup", "ShareAcknowledge", "AddPartitionsToTxn"}
+
+
+@pytest.mark.parametrize(
+    "name", [one if one in SAMPLE else pytest.param(one, marks=pytest.mark.full) for one in COSTLIEST]
+)
 def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, name: str) -> None:
     api = BY_NAME[name]
     version = api.last
