@@ -165,7 +165,7 @@ KNOWN: Final = (
         DELIBERATE,
         r"ApiVersions v4 key 1000\d ",
         "Has no APIs with keys from 10000.",
-        "Advertises its [extension APIs](../decisions/0041-extension-apis.md), which Kafka clients ignore.",
+        "Advertises its [extension APIs](../decisions/0010-extension-apis.md), which Kafka clients ignore.",
     ),
     Known(
         MISSING,
