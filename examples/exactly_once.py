@@ -8,7 +8,6 @@ the fourth finishes. Every payment is booked once.
 
 import multiprocessing
 import os
-import signal
 import tempfile
 from collections import Counter
 from pathlib import Path
@@ -31,7 +30,7 @@ def book(path: Path) -> None:
                     tx.send(bookings, payment.value)
                     if payment.value in FATAL and payment.value not in [death.value for death in deaths.read()]:
                         deaths.append(payment.value)
-                        os.kill(os.getpid(), signal.SIGKILL)
+                        os._exit(1)  # like a kill: no cleanup runs
 
 
 def main() -> None:

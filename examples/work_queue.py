@@ -8,7 +8,6 @@ fails goes to the dead letter topic.
 
 import multiprocessing
 import os
-import signal
 import tempfile
 from collections import Counter
 from pathlib import Path
@@ -20,6 +19,8 @@ WORKERS = 3
 BROKEN = 13
 FATAL = 7
 """This job kills the first worker that receives it."""
+KILLED = 9
+"""That worker's exit status."""
 
 
 def work(path: Path, name: str) -> None:
@@ -29,7 +30,7 @@ def work(path: Path, name: str) -> None:
         with store.share_group("workers", jobs, max_delivery_count=3, dead_letter="failed") as group:
             for job in group.records(until="end"):
                 if job.value == FATAL and job.delivery_count == 1:
-                    os.kill(os.getpid(), signal.SIGKILL)
+                    os._exit(KILLED)  # like a kill: no cleanup runs
                 if job.value == BROKEN:
                     group.release(job)  # redeliver it to any worker
                 else:
@@ -51,7 +52,7 @@ def main() -> None:
             worker.start()
         for worker in workers:
             worker.join()
-        print("killed:", sum(worker.exitcode == -signal.SIGKILL for worker in workers))
+        print("killed:", sum(worker.exitcode == KILLED for worker in workers))
 
         with kafkalite.connect(path) as store:
             done = Counter(record.value for record in store.topic("done", key=str, value=int).read())

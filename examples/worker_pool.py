@@ -7,7 +7,6 @@ letter topic. Order is preserved within each partition.
 """
 
 import os
-import signal
 import tempfile
 from pathlib import Path
 
@@ -24,7 +23,7 @@ def resize(record: "kafkalite.Record[bytes, int]") -> None:
     if record.value == BROKEN:
         raise ValueError("not a picture")
     if record.value == FATAL:
-        os.kill(os.getpid(), signal.SIGKILL)  # a library that crashes
+        os._exit(1)  # a library that crashes
     with kafkalite.connect(os.environ[STORE]) as store:
         store.topic("resized", value=int).append(record.value)
 

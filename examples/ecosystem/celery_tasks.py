@@ -2,6 +2,8 @@
 
 pip install '.[wire]' celery 'kombu[confluentkafka]' pytest
 pytest examples/ecosystem/celery_tasks.py
+
+Celery does not support Windows.
 """
 
 import os

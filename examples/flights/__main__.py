@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> Options:
     """Parse the command line, and exit with status 2 if it is invalid."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.flights",
-        description="Run a month of flights through a store, and verify that none are lost.",
+        description="Run a month of flights through an event store, workers and SQL, and verify that none are lost.",
     )
     parser.add_argument(
         "--data",

@@ -2,7 +2,7 @@
 
 Children share only the store with this process. Each has its own process group, so Ctrl-C reaches only the demo, which
 kills any running child when its `with` block exits. If the demo itself is killed, its children exit on their own:
-readers at the end of their input, writers when their parent PID changes, and checkers when they finish.
+checkers when they finish, and the others at the end of their input.
 
 If a child fails, its standard error becomes the message of a `DemoFailedError`.
 """
@@ -19,6 +19,9 @@ from examples.flights import DemoFailedError
 
 ANSWER_TIMEOUT_S: Final = 120.0
 CHECKOUT: Final = str(Path(__file__).parents[2])
+OWN_GROUP: Final[dict[str, Any]] = (
+    {"creationflags": 0x200} if sys.platform == "win32" else {"process_group": 0}  # CREATE_NEW_PROCESS_GROUP
+)
 
 
 class Child:
@@ -33,7 +36,7 @@ class Child:
             stderr=subprocess.PIPE,
             text=True,
             env=_environment(),
-            process_group=0,
+            **OWN_GROUP,
         )
 
     def __enter__(self) -> Self:
@@ -58,7 +61,7 @@ class Child:
         try:
             self.process.stdin.write(f"{line}\n")
             self.process.stdin.flush()
-        except BrokenPipeError:
+        except OSError:  # a broken pipe, which is EINVAL on Windows
             return
 
     def answer(self) -> Any:
@@ -73,7 +76,7 @@ class Child:
         return self.process.poll() is None
 
     def kill(self) -> None:
-        """Send SIGKILL, so that the child cannot flush or clean up."""
+        """Kill the child, so that it cannot flush or clean up."""
         if self.is_running():
             self.process.kill()
         self.process.communicate()

@@ -1,4 +1,4 @@
-"""The crash test: kill a writer with SIGKILL, and verify in another process that nothing is missing.
+"""The crash test: kill a writer, and verify in another process that nothing is missing.
 
 The writer (`writer`) logs its acknowledgements outside the store, so the test does not depend on what it verifies.
 Several writers are killed in turn, each at a random moment. No other process has the store open, so each new writer
@@ -6,7 +6,6 @@ must recover it. Finally, `checker` must find every acknowledged record with the
 one extra record per kill: an append that was committed but not yet logged.
 """
 
-import os
 import random
 from dataclasses import dataclass
 from pathlib import Path
@@ -60,7 +59,7 @@ def crash(store: Path, topic: str, acknowledgement_path: Path, *, kills: int) ->
 def _kill_one(store: Path, topic: str, acknowledgement_path: Path) -> float:
     """Start and kill a writer. Return the seconds between its first acknowledgement and the kill."""
     size = acknowledgement_path.stat().st_size
-    with Child("writer", store, topic, acknowledgement_path, os.getpid()) as writer:
+    with Child("writer", store, topic, acknowledgement_path) as writer:
         deadline = monotonic() + FIRST_ACKNOWLEDGEMENT_TIMEOUT_S
         while acknowledgement_path.stat().st_size == size:
             if not writer.is_running():

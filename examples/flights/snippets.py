@@ -7,8 +7,40 @@ Each snippet builds on the previous one, and the tests run them in order. `$sour
 from string import Template
 from typing import Final
 
-INGEST: Final = Template("""\
+from examples.flights.summary import QUERY
+
+EVENTS: Final = Template("""\
 import kafkalite
+from examples.flights.events import Canceled, Departed
+
+with kafkalite.connect("$store") as store:
+    events = store.topic("events", key=str, value=Departed | Canceled,
+                         key_index=True)
+    history = list(events.read(key="N14228"))
+    last = history[-1].offset if history else -1
+    events.append(Departed("UA", "EWR", "IAH", delay=2),
+                  key="N14228", expected_key_offset=last)
+""")
+
+JOBS: Final = Template("""\
+from pprint import pprint  # a handler is any importable function
+
+with kafkalite.connect("$store") as store:
+    jobs = store.topic("cancellations", key=str, value=Canceled)
+    jobs.append(Canceled("EV", "EWR", "RDU"), key="N18120")
+    failed = store.topic("cancellations.failed")
+    group = store.share_group("notifiers", jobs, dead_letter=failed)
+    group.run(pprint, workers=2, until="end")
+""")
+
+SQL: Final = Template(f'''\
+query = """
+{QUERY}"""
+with kafkalite.connect("$store") as store:
+    print(*store.sql(query))
+''')
+
+INGEST: Final = Template("""\
 from examples.flights.flights import read_flights
 
 rows = read_flights($source).rows
@@ -35,21 +67,13 @@ with kafkalite.connect("$store") as store:
         print(record.timestamp, record.value)
 """)
 
-SUMMARY: Final = Template("""\
-from collections import Counter
-
-with kafkalite.connect("$store") as store:
-    records = store.topic("flights").read()
-    print(Counter(record.value.split(b",")[9] for record in records))
-""")
-
 CRASH: Final = Template("""\
 with kafkalite.connect("$store") as store:
     proof = store.topic("crash-proof")
     for line in lines[:100]:
         metadata = proof.append(line)  # returns when it is on disk
         print(metadata.partition, metadata.offset)
-    assert store.check().ok            # after SIGKILL as well
+    assert store.check().ok            # also after a kill
 """)
 
 GROUP: Final = Template("""\
@@ -59,5 +83,5 @@ with kafkalite.connect("$store") as store:     # in each process
             print(record.partition, record.offset)
 """)
 
-ALL: Final = (INGEST, READ, REPLAY, SUMMARY, CRASH, GROUP)
+ALL: Final = (EVENTS, JOBS, SQL, INGEST, READ, REPLAY, CRASH, GROUP)
 """In the order of the demo."""

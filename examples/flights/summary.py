@@ -1,57 +1,45 @@
-"""Summarize departures and delays by carrier and by hour of the day, in one pass over the topic.
+"""Summarize departures and delays by carrier, with SQL over the topic of events.
 
-Rows without a delay are canceled flights, and are counted separately. Delays are in minutes, and negative for early
-departures. The hour is the scheduled hour in New York (the `hour` column).
+Delays are in minutes, and negative for early departures. Canceled flights have none, and are counted separately.
 """
 
-from collections import defaultdict
-from collections.abc import Iterable
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+from time import perf_counter
+from typing import Final
 
-from examples.flights.flights import COLUMN, MISSING
-from kafkalite import Record
+import kafkalite
 
-_CARRIER = COLUMN["carrier"]
-_DELAY = COLUMN["dep_delay"]
-_HOUR = COLUMN["hour"]
+QUERY: Final = """\
+SELECT carrier, count(delay) AS departures, avg(delay) AS delay,
+       count(*) FILTER (type = 'Canceled') AS canceled
+FROM events GROUP BY carrier ORDER BY departures DESC, carrier"""
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Tally:
-    """The departures, total delay in minutes, and cancellations for one carrier or hour."""
+    """One carrier's departures, their mean delay (0 without any), and its cancellations."""
 
-    departures: int = 0
-    delay: int = 0
-    cancelled: int = 0
-
-    @property
-    def mean_delay(self) -> float:
-        """The mean delay in minutes, or 0 if there were no departures."""
-        return self.delay / self.departures if self.departures else 0.0
-
-    def count(self, delay: bytes) -> None:
-        """Add one row's raw delay field."""
-        if delay == MISSING:
-            self.cancelled += 1
-        else:
-            self.departures += 1
-            self.delay += int(delay)
+    departures: int
+    mean_delay: float
+    canceled: int
 
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """Tallies by carrier (its two-letter code) and by hour of the day."""
+    """Tallies by the carrier's two-letter code, busiest first, and the `seconds` of the query."""
 
-    by_carrier: dict[str, Tally] = field(default_factory=lambda: defaultdict(Tally))
-    by_hour: dict[int, Tally] = field(default_factory=lambda: defaultdict(Tally))
+    by_carrier: dict[str, Tally]
+    seconds: float
+
+    @property
+    def count(self) -> int:
+        """The number of flights that the query counted."""
+        return sum(tally.departures + tally.canceled for tally in self.by_carrier.values())
 
 
-def summarize(records: Iterable[Record[Any, Any]]) -> Summary:
-    """Tally the lines in the records' values."""
-    summary = Summary()
-    for record in records:
-        fields = record.value.split(b",")
-        summary.by_carrier[fields[_CARRIER].decode()].count(fields[_DELAY])
-        summary.by_hour[int(fields[_HOUR])].count(fields[_DELAY])
-    return summary
+def summarize(store: kafkalite.Store) -> Summary:
+    """Run the query."""
+    store.sql("SELECT 1").close()  # loads DuckDB, which is not timed
+    started = perf_counter()
+    tallies = {code: Tally(count, delay or 0.0, canceled) for code, count, delay, canceled in store.sql(QUERY)}
+    return Summary(tallies, perf_counter() - started)

@@ -16,9 +16,11 @@ from typing import Any, Final
 import kafkalite
 from examples.flights import DemoFailedError, snippets
 from examples.flights.crash import crash
+from examples.flights.events import aircraft_of, event_of, events_topic, history, record
 from examples.flights.flights import Flight, Flights, read_flights, sha256, weave
 from examples.flights.groups import share
 from examples.flights.ingest import ingest
+from examples.flights.jobs import work
 from examples.flights.readers import Reading, read_at_once
 from examples.flights.replay import midnight_near_the_end, replay
 from examples.flights.report import Report
@@ -54,15 +56,51 @@ def run(report: Report, options: Options) -> None:
         path = _new_store_path(options.store or workshop / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
         with kafkalite.connect(path) as store:
+            _record(report, store, flights.rows)
+            _work(report, store, flights.rows)
+            _summarize(report, store, len(flights.rows))
             topic = store.topic(TOPIC, partitions=options.partitions)
             _ingest(report, store, topic, flights, options)
             _read(report, topic, flights.rows, path, options.readers)
             _replay(report, topic, flights.rows)
-            _summarize(report, topic)
             store.topic(CRASH_TOPIC, partitions=options.partitions)
         _crash(report, path, workshop, options.kills)
         _share(report, path, len(flights.rows), workshop, max(2, min(options.members, options.partitions)))
         report.closing(perf_counter() - started, path if options.store or options.keep else None)
+
+
+def _record(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    aircraft = next(filter(None, map(aircraft_of, rows)), None)
+    if aircraft is None:
+        raise ConfigError("no flight has a tail number; pass a file with at least one")
+    events = events_topic(store)
+    with report.progress(len(rows)) as advance:
+        result = record(events, rows, advance)
+    found = history(events, aircraft)
+    report.recorded(result, found)
+    report.code(snippets.EVENTS)
+    if [one.value for one in found.records] != [event_of(row) for row in rows if aircraft_of(row) == aircraft]:
+        raise DemoFailedError(f"the events of {aircraft} do not match the file")
+    if not found.is_conflict_detected:
+        raise DemoFailedError("an append with an outdated offset was stored")
+
+
+def _work(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    with report.working("workers are sending notices"):
+        result = work(store, rows)
+    report.worked(result)
+    report.code(snippets.JOBS)
+    if result.lost:
+        raise DemoFailedError(f"{result.lost} jobs have neither a notice nor a dead letter")
+
+
+def _summarize(report: Report, store: kafkalite.Store, total: int) -> None:
+    with report.working("running a query"):
+        summary = summarize(store)
+    report.summarized(summary)
+    report.code(snippets.SQL)
+    if summary.count != total:
+        raise DemoFailedError(f"the query counted {summary.count} of {total} flights")
 
 
 def _ingest(
@@ -103,11 +141,6 @@ def _replay(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Fli
     start = midnight_near_the_end(rows)
     report.replayed(replay(topic, start))
     report.code(snippets.REPLAY, start=f"{start.year}, {start.month}, {start.day}")
-
-
-def _summarize(report: Report, topic: kafkalite.Topic[Any, Any]) -> None:
-    report.summarized(summarize(topic.read()))
-    report.code(snippets.SUMMARY)
 
 
 def _crash(report: Report, path: Path, workshop: Path, kills: int) -> None:

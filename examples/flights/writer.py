@@ -1,12 +1,13 @@
-"""A writer for the crash test: `python -m examples.flights.writer STORE TOPIC ACKNOWLEDGEMENTS PARENT`.
+"""A writer for the crash test: `python -m examples.flights.writer STORE TOPIC ACKNOWLEDGEMENTS`.
 
-Appends January's flights in a loop, one per commit, until it is killed or its parent (PID PARENT) exits. After each
+Appends January's flights in a loop, one per commit, until it is killed or its input is closed. After each
 acknowledgement, it logs the partition, the offset and the value's CRC-32 to a file outside the store. Each line is one
 unbuffered `write`, so after a kill, the file may lack the in-flight append but never has an extra one.
 """
 
 import os
 import sys
+import threading
 import zlib
 from collections.abc import Iterator
 from itertools import cycle
@@ -34,17 +35,19 @@ def acknowledgements(data: bytes) -> Iterator[Acknowledgement]:
         yield Acknowledgement(*map(int, line.split()))
 
 
-def main(path: str, name: str, acknowledgement_path: str, parent: str) -> None:
-    """Append and acknowledge until killed, or until `parent` is no longer the parent process."""
+def main(path: str, name: str, acknowledgement_path: str) -> None:
+    """Append and acknowledge until killed, or until the input is closed."""
     flights = read_flights()
     file = os.open(acknowledgement_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with kafkalite.connect(path, create=False) as store:
         topic = store.topic(name, create=False)
+        orphaned = threading.Thread(target=os.read, args=(0, 1), daemon=True)  # ends when the parent's pipe closes
+        orphaned.start()
         for row in cycle(flights.rows):
             metadata = topic.append(row.line, key=row.key, timestamp_ms=row.timestamp_ms)
             checksum = zlib.crc32(row.line)
             os.write(file, Acknowledgement(metadata.partition, metadata.offset, checksum).line())
-            if os.getppid() != int(parent):
+            if not orphaned.is_alive():
                 return
 
 

@@ -23,25 +23,32 @@ TIMEOUT_S = 60
 
 
 @contextmanager
-def running(*arguments: str, pass_fds: tuple[int, ...] = ()) -> Iterator[None]:
-    with subprocess.Popen([sys.executable, "-m", *arguments], pass_fds=pass_fds) as process:
+def running(*arguments: str) -> Iterator[None]:
+    with subprocess.Popen([sys.executable, "-m", *arguments]) as process:
         try:
             yield
         finally:
             process.terminate()
 
 
+def is_up(client: httpx2.Client) -> bool:
+    try:
+        return client.get("/openapi.json").is_success
+    except httpx2.ConnectError:
+        return False
+
+
 @pytest.fixture(scope="module")
 def client() -> Iterator[httpx2.Client]:
     assert "KAFKALITE_STORE" in os.environ, "set KAFKALITE_STORE to a store that the tests may write to"
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
     with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        running("uvicorn", "examples.web.app:app", f"--fd={listener.fileno()}", pass_fds=(listener.fileno(),)),
+        running("uvicorn", "examples.web.app:app", f"--port={port}"),
         running("examples.web.worker"),
-        httpx2.Client(base_url=f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT_S) as client,
+        httpx2.Client(base_url=f"http://127.0.0.1:{port}", timeout=TIMEOUT_S) as client,
     ):
-        listener.close()  # uvicorn has its own copy
-        client.get("/openapi.json").raise_for_status()
+        wait_until(lambda: is_up(client))
         yield client
 
 

@@ -1,6 +1,7 @@
 """Every example runs as a newcomer runs it: from anywhere, with nothing but kafkalite, leaving nothing
 behind."""
 
+import ast
 import os
 import re
 import subprocess
@@ -61,6 +62,30 @@ EXPECTED = {
 }
 
 
+POSIX_ONLY = re.compile(
+    r"signal\.(SIG(?!INT$|TERM$|_)\w+|alarm|pause|setitimer|pthread_\w+)"
+    r"|os\.(fork\w*|kill|killpg|getppid|[gs]et(pgid|pgrp|sid|e?[ug]id)|wait[34]?|mkfifo|p(read|write)v?|fdatasync|uname)"
+    r"|(fcntl|grp|pty|pwd|resource|termios)(\..+)?|socket\.AF_UNIX|.*\.(add_signal_handler|send_signal)"
+    r"|(pass_fds|preexec_fn|process_group|start_new_session)=|'(fork|forkserver|/(dev|proc|tmp)(/.*)?)'"
+)
+"""What Windows lacks, or does differently."""
+
+
+def posix_only(source: str) -> list[str]:
+    names = []
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Attribute() | ast.Constant():
+                names.append(ast.unparse(node))
+            case ast.Import():
+                names += [alias.name for alias in node.names]
+            case ast.ImportFrom():
+                names += [f"{node.module}.{alias.name}" for alias in node.names]
+            case ast.keyword():
+                names.append(f"{node.arg}=")
+    return [name for name in names if POSIX_ONLY.fullmatch(name)]
+
+
 def run(name: str, directory: Path) -> subprocess.CompletedProcess[str]:
     (directory / "temporary").mkdir()
     return subprocess.run(
@@ -81,6 +106,18 @@ def test_example_prints_what_it_shows_and_leaves_nothing(name: str, tmp_path: Pa
     for pattern in EXPECTED[name]:
         assert re.search(pattern, done.stdout), f"{pattern!r} is not in:\n{done.stdout}"
     assert [path.name for path in tmp_path.rglob("*")] == ["temporary"]
+
+
+def test_no_example_uses_what_windows_lacks() -> None:
+    found = {path: posix_only(path.read_text(encoding="utf-8")) for path in EXAMPLES.rglob("*.py")}
+    assert len(found) > len(EXPECTED)
+    assert {path: names for path, names in found.items() if names} == {}
+
+
+def test_canary_posix_only_code_is_found() -> None:
+    lines = ["signal.SIGKILL", "from os import fork", "import fcntl", "get_context('fork')", "Popen(pass_fds=[3])"]
+    assert [line for line in lines if not posix_only(line)] == []
+    assert posix_only("signal.signal(signal.SIGINT, signal.SIG_IGN); process.kill()") == []
 
 
 def test_every_example_is_tested() -> None:

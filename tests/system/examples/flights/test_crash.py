@@ -93,6 +93,6 @@ def test_cut_off_last_line_is_no_acknowledgement() -> None:
 
 def test_orphaned_writer_ends_by_itself(store: kafkalite.Store, store_path: Path, tmp_path: Path) -> None:
     store.topic("proof")
-    not_its_parent = 1
-    with Child("writer", store_path, "proof", tmp_path / "acknowledgements", not_its_parent) as writer:
-        assert writer.process.wait(timeout=60) == 0
+    with Child("writer", store_path, "proof", tmp_path / "acknowledgements") as writer:
+        writer.process.communicate(timeout=60)  # closes its input, as the death of its parent would
+        assert writer.process.returncode == 0

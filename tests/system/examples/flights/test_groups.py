@@ -84,7 +84,7 @@ def test_report_says_what_was_found_in_any_terminal() -> None:
     found = measured(members(), 6, 10 * MS)
     for width, encoding in ((80, "utf-8"), (80, "ascii"), (40, "utf-8")):
         text = " ".join(printed(found, width, encoding).split())
-        assert "6. A group of 2 worker processes, one killed" in text
+        assert "8. A group of 2 worker processes, one killed" in text
         assert "Its partition was taken over within 15 ms." in text
         assert "ok 0 of 6 records unprocessed" in text
     lost = " ".join(printed(measured(members(), 7, 10 * MS), 80).split())

@@ -51,12 +51,18 @@ def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
     digest = sha256(row.line for row in read_flights(limit=1500).rows)
     for expected in (
+        "1. Event store",
+        "ok  a writer that missed the last event is refused",
+        "2. Workers",
+        "ok  0 jobs lost",
+        "3. SQL",
+        "The query read 1,500 events",
         "1,500 records into 3 partitions",
-        "2. Read, in 2 concurrent processes",
+        "5. Read, in 2 concurrent processes",
         f"SHA-256 {digest}",
-        "3. Replay, from 2013-01-",
+        "6. Replay, from 2013-01-",
         "UA United Air Lines",
-        "5. Crash test",
+        "7. Crash test",
         "ok  0 acknowledged records missing or altered",
         "ok  store.check() finds nothing wrong",
         "the store was removed",

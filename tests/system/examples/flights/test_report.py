@@ -9,12 +9,14 @@ from rich.console import Console
 
 from examples.flights import snippets
 from examples.flights.crash import Crashed
+from examples.flights.events import Canceled, Departed, History, Recorded
 from examples.flights.flights import Flights
 from examples.flights.ingest import Ingested
+from examples.flights.jobs import Worked
 from examples.flights.readers import Reading
 from examples.flights.replay import Replayed
 from examples.flights.report import Report, bar, megabytes, rate
-from examples.flights.summary import summarize
+from examples.flights.summary import Summary, Tally
 from kafkalite import Record
 
 CRASHED = Crashed(
@@ -28,6 +30,11 @@ CRASHED = Crashed(
     is_clean=True,
     report="clean",
 )
+SUMMARY = Summary({"UA": Tally(4605, 8.33, 32), "EV": Tally(3989, 24.23, 182)}, 0.1)
+EVENTS = [
+    Record("events", 0, 0, 1_357_034_400_000, "N14228", event, ())
+    for event in (Departed("UA", "EWR", "IAH", 2), Canceled("UA", "EWR", "MIA"))
+]
 
 
 def record(line: bytes) -> Record[bytes, bytes]:
@@ -43,11 +50,13 @@ def printed(flights: Flights, width: int, crashed: Crashed = CRASHED, encoding: 
     report.opening("1.2.3", Path("/tmp/kafkalite-demo-abcdefgh/flights.klite"), flights)
     with report.progress(10) as advance:
         advance(10)
+    report.recorded(Recorded(27_004, 1000, 0.5), History("N14228", EVENTS, 0.001, is_conflict_detected=True))
+    report.worked(Worked(jobs=521, sent=366, retried=15, dead=155, lost=0, seconds=1.0))
+    report.summarized(SUMMARY)
     report.ingested(Ingested({0: 20_000, 1: 7_004}, 0.25), flights.size)
     with report.working("reading"):
         report.read_at_once([Reading(4711, 27_004, 2_400_000, 0.02, ("0",))] * 3, "ab" * 32)
     report.replayed(Replayed(datetime(2013, 1, 20, tzinfo=UTC), 900, 12, records[0], 0.001))
-    report.summarized(summarize(records))
     report.crashed(crashed)
     report.code(snippets.READ)
     report.closing(3.2, None)
@@ -65,6 +74,10 @@ def test_piped_output_is_plain_and_fits_80_columns(january: Flights) -> None:
         "27,004 departures, 2.5 MB",
         "27,004 records into 2 partitions in 0.250 s: 108,000 records/s, 9.9 MB/s.",
         "UA United Air Lines          4,605  \u2588",
+        "0.50 ms each",
+        "2013-01-01  EWR to IAH  departed, delay +2 min",
+        "2013-01-01  EWR to MIA  canceled",
+        "Notices sent: 366, of which 15",
         "+24.2       182",
         'with kafkalite.connect("flights.klite") as store:',
         "Done in 3.2 s; the store was removed",
@@ -90,10 +103,10 @@ def test_encoding_without_block_characters_draws_with_hashes(january: Flights) -
     assert "UA United Air Lines          4,605  ####" in text
 
 
-def test_terminal_gets_color(january: Flights) -> None:
+def test_terminal_gets_color() -> None:
     file = io.StringIO()
     report = Report(Console(file=file, width=80, force_terminal=True, color_system="standard", _environ={}))
-    report.summarized(summarize(record(row.line) for row in january.rows[:100]))
+    report.summarized(SUMMARY)
     report.code(snippets.READ)
     assert "\x1b[36m" in file.getvalue()
 

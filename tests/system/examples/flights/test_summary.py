@@ -1,38 +1,31 @@
-"""The tallies: departures, delays and cancellations by carrier and hour."""
+"""The SQL step: departures, delays and cancellations by carrier."""
 
 import csv
+from statistics import mean
 
-from examples.flights.flights import COLUMN, HEADER, Flights
+import pytest
+
+import kafkalite
+from examples.flights.events import Canceled, Departed, events_topic, record
+from examples.flights.flights import HEADER, Flights
 from examples.flights.summary import Tally, summarize
-from kafkalite import Record
 
 
-def record(line: bytes) -> Record[bytes, bytes]:
-    return Record("flights", 0, 0, 0, None, line, ())
+def test_early_departures_count_negative_and_canceled_ones_apart(store: kafkalite.Store) -> None:
+    flights = [Departed("UA", "EWR", "IAH", -4), Departed("UA", "EWR", "IAH", 10), Canceled("UA", "EWR", "IAH")]
+    events_topic(store).append_many([*flights, Canceled("OO", "LGA", "ORD")])
+    summary = summarize(store)
+    assert list(summary.by_carrier.items()) == [("UA", Tally(2, 3.0, 1)), ("OO", Tally(0, 0.0, 1))]
+    assert summary.count == 4
 
 
-def line(carrier: str, hour: int, delay: str) -> bytes:
-    fields = [""] * len(COLUMN)
-    fields[COLUMN["carrier"]], fields[COLUMN["hour"]], fields[COLUMN["dep_delay"]] = carrier, str(hour), delay
-    return ",".join(fields).encode()
-
-
-def test_early_departures_count_negative_and_canceled_ones_apart() -> None:
-    summary = summarize(record(line(*row)) for row in [("UA", 5, "-4"), ("UA", 6, "10"), ("UA", 6, "NA")])
-    assert summary.by_carrier == {"UA": Tally(departures=2, delay=6, cancelled=1)}
-    assert summary.by_hour == {5: Tally(1, -4, 0), 6: Tally(1, 10, 1)}
-    assert summary.by_carrier["UA"].mean_delay == 3.0
-
-
-def test_carrier_that_never_departed_has_no_delay() -> None:
-    assert summarize([record(line("OO", 5, "NA"))]).by_carrier["OO"].mean_delay == 0.0
-
-
-def test_january_agrees_with_a_csv_reader(january: Flights) -> None:
-    rows = [row.line for row in january.rows]
-    summary = summarize(map(record, rows))
-    parsed = list(csv.DictReader([HEADER.decode(), *(row.decode() for row in rows)]))
-    delays = [int(row["dep_delay"]) for row in parsed if row["carrier"] == "EV" and row["dep_delay"] != "NA"]
-    cancelled = sum(row["carrier"] == "EV" and row["dep_delay"] == "NA" for row in parsed)
-    assert summary.by_carrier["EV"] == Tally(len(delays), sum(delays), cancelled)
-    assert sum(tally.departures + tally.cancelled for tally in summary.by_hour.values()) == len(rows)
+def test_january_agrees_with_a_csv_reader(store: kafkalite.Store, january: Flights) -> None:
+    record(events_topic(store), january.rows, lambda _: None)
+    summary = summarize(store)
+    parsed = list(csv.DictReader([HEADER.decode(), *(row.line.decode() for row in january.rows)]))
+    assert set(summary.by_carrier) == {row["carrier"] for row in parsed}
+    for carrier, tally in summary.by_carrier.items():
+        fields = [row["dep_delay"] for row in parsed if row["carrier"] == carrier]
+        delays = [int(field) for field in fields if field != "NA"]
+        assert (tally.departures, tally.canceled) == (len(delays), fields.count("NA"))
+        assert tally.mean_delay == pytest.approx(mean(delays))
