@@ -32,8 +32,8 @@ jobs:
       - run: python -m pip install -e ".[test]"
       - name: Demo
         run: python -m examples.flights
-      - name: Default tier, contract suite and worker pools
-        run: python -m pytest -q -n auto tests/default tests/system/contract tests/system/api/workers
+      - name: Default tier, contract suite, worker pools and examples
+        run: python -m pytest -q -n auto tests/default tests/system/contract tests/system/api/workers tests/system/examples/test_examples.py
       - name: Kills, retention and clients
         if: ${{ !cancelled() }}
         run: python -m pytest -q -n auto --full tests/system/platforms

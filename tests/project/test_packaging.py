@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+import kafkalite
 from tests.project.test_docs import blocks
 
 ROOT = Path(__file__).parents[2]
@@ -176,6 +177,24 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
 def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path, tmp_path: Path) -> None:
     script = f"import kafkalite\ntry:\n    {statement}\nexcept Exception as error:\n    print(error)"
     assert f"pip install '.[{extra}]'" in run(clean_python, "-c", script, cwd=tmp_path)
+
+
+@pytest.mark.full
+def test_the_release_check_passes_for_the_sdist_and_the_wheel(dist: Path) -> None:
+    assert run(sys.executable, ROOT / ".ci" / "check-dist", *dist.iterdir(), cwd=dist).count(" passed\n") == 4
+
+
+def workflow_step(name: str) -> str:
+    """Return the script of a step of the release workflow."""
+    step = (ROOT / ".github" / "workflows" / "release.yml").read_text(encoding="utf-8").split(f"- name: {name}")[1]
+    return re.findall(r"run: \|\n((?: {10}.*\n)+)", step)[0]
+
+
+def test_a_release_stops_unless_its_tag_matches_the_version() -> None:
+    command, version = ["bash", "-ec", workflow_step("The tag matches")], kafkalite.__version__
+    for tag, status in ((f"v{version}", 0), (f"v{version}1", 1), ("v0.0.0", 1)):
+        done = subprocess.run(command, cwd=ROOT, env=os.environ | {"GITHUB_REF_NAME": tag}, check=False)
+        assert done.returncode == status
 
 
 def text_files(tree: Path) -> Iterator[Path]:
