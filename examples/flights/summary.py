@@ -39,7 +39,7 @@ class Summary:
 
 def summarize(store: kafkalite.Store) -> Summary:
     """Run the query."""
-    store.sql("SELECT 1").close()  # loads DuckDB, which is not timed
+    list(store.sql("SELECT 1"))  # loads DuckDB, which is not timed
     started = perf_counter()
     tallies = {code: Tally(count, delay or 0.0, canceled) for code, count, delay, canceled in store.sql(QUERY)}
     return Summary(tallies, perf_counter() - started)
