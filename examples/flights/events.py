@@ -13,7 +13,7 @@ from typing import Final
 import kafkalite
 from examples.flights.flights import COLUMN, MISSING, Flight
 
-ONE_AT_A_TIME: Final = 1_000
+ONE_AT_A_TIME: Final = 300
 CHUNK: Final = 200
 """Events per imported batch. A read by key decodes the batches that have the key, so small ones make it faster."""
 

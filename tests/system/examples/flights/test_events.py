@@ -11,10 +11,10 @@ from examples.flights.flights import Flights
 def test_a_history_has_the_single_and_the_imported_events(store: kafkalite.Store, january: Flights) -> None:
     rows, events, advanced = january.rows[:3000], events_topic(store), []
     recorded = record(events, rows, advanced.append)
-    assert (recorded.count, recorded.singly, sum(advanced)) == (3000, 1000, 3000)
+    assert (recorded.count, recorded.singly, sum(advanced)) == (3000, 300, 3000)
     found = history(events, "N730MQ")
     offsets = [number for number, row in enumerate(rows) if b",N730MQ," in row.line]
-    assert offsets[0] < 1000 < offsets[-1]
+    assert offsets[0] < 300 < offsets[-1]
     assert [one.offset for one in found.records] == offsets
     assert found.records[0].value == Departed("MQ", "LGA", "DTW", -3)
     assert found.is_conflict_detected

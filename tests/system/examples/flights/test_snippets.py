@@ -12,7 +12,9 @@ from examples.flights import snippets
 VALUES = {"store": "flights.klite", "partitions": 4, "start": "2013, 1, 20", "source": "limit=3000"}
 
 
-def test_printed_lines_run_in_the_demos_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+def test_printed_lines_run_in_the_demos_order(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.chdir(tmp_path)
     namespace: dict[str, object] = {}
     outputs = []

@@ -1,0 +1,324 @@
+"""Writes the golden stores of a release: `python -m tests.kit.release_stores`, once, before its tag.
+
+The stores have every kind of record. The archive has each layout twice: in `closed/`, and in `killed/`, as a process
+leaves it that dies with group members and in-flight jobs. Next to the archive, a JSON file for each layout has what the
+release itself read from it. These files never change: `test_release_stores.py` has their checksums.
+"""
+
+import hashlib
+import json
+import shutil
+import tarfile
+import tempfile
+from contextlib import ExitStack, chdir
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import confluent_kafka
+from confluent_kafka import schema_registry
+
+import kafkalite
+from kafkalite import Acl, Store, TopicPartition
+from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
+from kafkalite.formats.records import compression, envelope, kafka_v2
+from kafkalite.formats.records.checksum import crc32c
+from kafkalite.mirror import Mirror
+from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from kafkalite.registry import Registry
+from kafkalite.sql import QueryRunner
+from kafkalite.storage import catalog
+from kafkalite.storage.access import quotas
+from kafkalite.storage.cleaner import purge
+from kafkalite.storage.index import checkpoint
+from kafkalite.system import clock
+from tests.kit import damage
+from tests.kit.golden_stores import ARCHIVES
+from tests.kit.wire_client import WireClient, one_record_batch
+
+RELEASES = ARCHIVES.with_name("releases")
+LAYOUTS = {"file": "store.klite", "directory": "store/"}
+NOW = datetime(2013, 1, 1, 12, tzinfo=UTC)
+"""The wall clock stands still at this time while the stores are written."""
+NOW_MS = int(NOW.timestamp()) * 1000
+HOUR = timedelta(hours=1)
+TOTALS = "CREATE TABLE totals AS SELECT item, sum(amount) AS total FROM sales GROUP BY item EMIT CHANGES"
+SCHEMAS = {
+    "AVRO": '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"}]}',
+    "JSON": '{"type":"object","properties":{"item":{"type":"string"}}}',
+    "PROTOBUF": 'syntax = "proto3"; message Order { string item = 1; }',
+}
+
+
+def write_repaired(path: str) -> None:
+    """Create the store, with offsets that a repair has given up, and a topic that has lost a partition."""
+    with kafkalite.connect(path, segment_bytes=1 << 19) as store:
+        for value in (b"before", b"to be damaged", b"after"):
+            store.topic("repaired").append(value)
+        store.topic("shrunk", partitions=3).append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"c"])
+    file = min(Path(path).glob("*.segment"), default=Path(path))
+    damage.flip(file, file.read_bytes().index(b"to be damaged"))
+    kafkalite.repair(path)
+    kafkalite.repartition(path, "shrunk", 2)
+
+
+def write_cleaned(store: Store) -> None:
+    """Write records, and remove some of them in every way."""
+    table = store.topic("table", cleanup_policy="compact", key_index=True)
+    for number in range(10):
+        table.append(b"%d" % number, key=b"%d" % (number % 3))
+    table.append(None, key=b"0")
+    events = store.topic("events", key_index=True)
+    events.append_many([b"%d" % number for number in range(40)], keys=[b"long"] * 40, expected_key_offset=-1)
+    events.append(b"personal data", key=b"erased")
+    events.append(b"opened", key=b"k" * 300, expected_key_offset=-1)
+    events.delete_key(b"erased")
+    for name in ("trimmed", "deleted", "recreated"):
+        store.topic(name).append_many([b"0", b"1", b"2"])
+    store.topic("trimmed").delete_records({0: 2})
+    store.topic("expired", retention_ms=86_400_000).append(b"old", timestamp_ms=0)
+    store.delete_topic("deleted")
+    store.delete_topic("recreated")
+    store.topic("recreated").append(b"new")
+    store.compact(purge=True)
+    store.topic("large").append_many([bytes(300_000)] * 2)  # these start segments
+    store.compact()
+    engine = engine_of(store)
+    fact = catalog.batch_of([(purge.FACT, 1)])  # otherwise, only the leader of a replicated store writes it
+    engine.decide(lambda _: [Append(catalog.CATALOG_LOG, fact)])
+    checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
+
+
+def write_records(store: Store) -> None:
+    """Write the library's own batches, transactions and offsets."""
+    orders = store.topic("orders", partitions=2, max_message_bytes=4096)
+    orders.append(b"first", key=b"alice", partition=0, headers=[("trace", b"\x01"), ("trace", None), ("é", b"")])
+    orders.append_many([b"", None, b"\xff"], keys=[None, b"bob", b""], partition=1, timestamps_ms=[5000, 0, NOW_MS])
+    orders.alter(partitions=3)
+    with store.producer(compression_type="zstd") as producer:
+        producer.send_many(orders, [b"compressed " * 5] * 3, partition=2)
+    store.topic("stamped", message_timestamp_type="LogAppendTime").append(b"stamped", timestamp_ms=1)
+    results = store.topic("results")
+    with store.consumer_group("billing", "trimmed", enable_auto_commit=False) as group:
+        assert len(group.poll(timeout=30)) == 1
+        with store.producer(transactional_id="library") as producer, producer.transaction(group) as transaction:
+            transaction.send(results, b"committed")
+    with store.transaction() as transaction:
+        transaction.send(results, b"aborted")
+        transaction.abort()
+    store.topic("trimmed").append(b"3")
+    store.admin.alter_offsets("gone", {TopicPartition("orders", 0): 1})
+    store.admin.delete_group("gone")
+    store.topic("large").delete_records({0: 1})
+
+
+def write_jobs(store: Store, members: ExitStack) -> None:
+    """Leave a job in each state, and the members that hold some of them."""
+    mails, markers = store.topic("mails"), store.topic("mails.ids", key_index=True)
+    with store.transaction() as transaction:
+        transaction.send(markers, b"", key=b"welcome", expected_key_offset=-1)
+        transaction.send(mails, b"unique", key=b"alice", headers={"trace": b"\x02"}, deliver_at=NOW + HOUR)
+    mails.append(b"later", partition=0, deliver_at=NOW + 2 * HOUR)
+    assert mails.cancel(mails.append(b"canceled", deliver_at=NOW + HOUR).schedule_id or "")
+    jobs = store.topic("jobs")
+    jobs.append_many([b"in flight", b"accepted", b"released", b"retried", b"deferred", b"rejected", b"waiting"])
+    store.admin.alter_group("workers", share_partition_max_record_locks=500)
+    workers = members.enter_context(store.share_group("workers", jobs, dead_letter=store.topic("jobs.dead")))
+    _, accepted, released, retried, deferred, rejected = workers.poll(max_records=6, timeout=30)
+    workers.accept(accepted)
+    workers.release(released)
+    workers.release(retried, delay=HOUR)
+    workers.defer(deferred, HOUR)
+    workers.reject(rejected)
+    workers.commit()
+    member = store.consumer_group("static", "orders", enable_auto_commit=False, group_instance_id="one")
+    assert members.enter_context(member).poll(timeout=30)
+
+
+def write_applications(store: Store) -> None:
+    """Write the topics of streaming SQL, the schema registry and a mirror."""
+    sales = store.topic("sales", value=kafkalite.JSON)
+    sales.append_many([{"item": "tea", "amount": 3}, {"item": "pot", "amount": 42}, {"item": "tea", "amount": 5}])
+    store.sql(TOTALS)
+    QueryRunner(store).run(until="end")
+    with Registry(store, port=0) as registry, schema_registry.SchemaRegistryClient({"url": registry.url}) as client:
+        for kind, text in SCHEMAS.items():
+            client.register_schema(f"{kind.lower()}-value", schema_registry.Schema(text, kind))
+        client.set_compatibility("avro-value", "FULL")
+        client.register_schema("deleted-value", schema_registry.Schema('"string"', "AVRO"))
+        client.delete_subject("deleted-value")
+    store.topic("avro").append(b"\0\0\0\0\x01\x06tea")
+    with tempfile.TemporaryDirectory() as directory, kafkalite.connect(f"{directory}/source") as source:
+        source.topic("mirrored").append(b"copy")
+        Mirror(source.location, store.location).run(until="end")
+
+
+def produce(client: WireClient, topic: str, batch: bytes) -> tuple[int, int]:
+    """Send a batch to partition 0, and return the error code and the base offset."""
+    data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=0, records=batch)])
+    request = ProduceRequest(transactional_id=None, acks=-1, timeout_ms=30_000, topic_data=[data])
+    (outcome,) = client.call(PRODUCE, request, 12).responses[0].partition_responses
+    return outcome.error_code, outcome.base_offset
+
+
+def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
+    """Write what only Kafka clients can: their batches, transaction markers, and their kinds of groups."""
+    server = members.enter_context(kafkalite.serve(store, port=0))
+    address = {"bootstrap.servers": server.bootstrap, "log_level": 0}
+    for name in ("codecs", "transactions", "open", "idempotent", "timeless", "shared"):
+        store.topic(name)
+    for codec in compression.CODECS:
+        producer = confluent_kafka.Producer(address | {"compression.type": codec, "linger.ms": 1000})
+        producer.produce("codecs", codec * 20, b"key", timestamp=NOW_MS, headers=[("a", b"1"), ("none", None)])
+        producer.produce("codecs", None, timestamp=NOW_MS - 1)
+        assert producer.flush(30) == 0
+    with WireClient("127.0.0.1", int(server.bootstrap.rpartition(":")[2])) as client:
+        found = client.call(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1))
+        batch = one_record_batch(None, b"once", (found.producer_id, found.producer_epoch), 0, is_transactional=False)
+        assert produce(client, "idempotent", batch) == (0, 0)
+        store.topic("idempotent").append(batch)  # for a later release to retry
+        payload, fields = kafka_v2.pack([b"timeless"], [None]), envelope.FIELDS.pack(0, 0, -1, -1, -1, -1, -1, 1)
+        length, checksum = envelope.LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
+        batch = envelope.PREFIX.pack(0, length, -1, envelope.MAGIC_V2, checksum) + fields + payload
+        assert produce(client, "timeless", batch) == (0, 0)
+
+    consumer = confluent_kafka.Consumer(
+        address | {"group.id": "classic", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    )
+    members.callback(consumer.close)
+    consumer.subscribe(["codecs"])
+    assert consumer.poll(30)
+    consumer.commit(offsets=[confluent_kafka.TopicPartition("codecs", 0, 1, "a note")], asynchronous=False)
+    store.topic("shared").append_many([b"taken"])
+    sharer = members.enter_context(confluent_kafka.ShareConsumer(address | {"group.id": "sharers"}))
+    sharer.subscribe(["shared"])
+    assert len(sharer.poll(30)) == 1
+    sharer.commit_sync()
+
+    def begin(name: str, topic: str, value: bytes) -> confluent_kafka.Producer:
+        producer = confluent_kafka.Producer(address | {"transactional.id": name})
+        producer.init_transactions(30)
+        producer.begin_transaction()
+        producer.produce(topic, value, timestamp=NOW_MS)
+        assert producer.flush(30) == 0
+        return producer
+
+    begin("client", "transactions", b"aborted").abort_transaction(30)
+    begin("client", "transactions", b"fenced")
+    begin("client", "transactions", b"committed").commit_transaction(30)
+    offsets = [confluent_kafka.TopicPartition("codecs", 0, 2)]
+    begin("unfinished", "open", b"open").send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
+    store.topic("open").append(b"after the open transaction")
+    with WireClient("127.0.0.1", int(server.bootstrap.rpartition(":")[2])) as client:
+        held = {"producer_id": -1, "producer_epoch": -1}
+        for _ in range(2):  # the second request exchanges an epoch for the next one
+            request = InitProducerIdRequest(transactional_id="renewed", transaction_timeout_ms=60_000, **held)
+            found = client.call(INIT_PRODUCER_ID, request)
+            held = {name: getattr(found, name) for name in held}
+
+
+def write_permissions(store: Store) -> None:
+    store.admin.add_user("alice", "secret")
+    store.admin.add_user("bob", "secret")
+    store.admin.delete_user("bob")
+    store.admin.add_acls(
+        Acl("User:*", "ALL", "TOPIC", "*"), Acl("User:alice", "READ", "GROUP", "bill", "PREFIXED", "10.0.0.1", "DENY")
+    )
+    quotas.alter_quotas(engine_of(store), ((quotas.CLIENT_ID, None), (quotas.USER, "alice")), {quotas.PRODUCER: 1e6})
+
+
+def fill(name: str) -> None:
+    """Write one layout to `closed/` and `killed/` in the working directory."""
+    write_repaired(f"work/{name}")
+    skipped = shutil.ignore_patterns("*run", "*-lock", "*-reserve", "*.damaged-*")
+    with kafkalite.connect(f"work/{name}") as store:
+        write_cleaned(store)
+        write_records(store)
+        write_applications(store)
+        with ExitStack() as members:
+            write_as_kafka_clients(store, members)
+            write_jobs(store, members)
+            write_permissions(store)
+            shutil.copytree("work", "killed", ignore=skipped, dirs_exist_ok=True)
+            store.admin.clear_acls()  # the Kafka clients have not logged in, and could not leave their groups
+            store.admin.delete_user("alice")
+        write_permissions(store)
+    shutil.copytree("work", "closed", ignore=skipped, dirs_exist_ok=True)
+    shutil.rmtree("work")
+
+
+def line(*fields: object) -> str:
+    """Format fields for the JSON file. The files of past releases depend on this format."""
+    long = {one for one in fields if isinstance(one, bytes) and len(one) > 60}
+    return " ".join(
+        f"sha256:{hashlib.sha256(one).hexdigest()[:16]}" if isinstance(one, bytes) and one in long else repr(one)
+        for one in fields
+    )
+
+
+def contents(store: Store) -> dict[str, Any]:
+    """Read a store, and change nothing. A later release may add entries, which the earlier files are not asked for."""
+    found: dict[str, Any] = {}
+    for name in sorted(store.topics()):
+        topic = store.topic(name, create=False)
+        starts, ends = topic.beginning_offsets(), topic.end_offsets(isolation_level="read_uncommitted")
+        found[f"{name}: id, start, stable and end offsets"] = line(topic.topic_id, starts, topic.end_offsets(), ends)
+        found[f"{name}: settings"] = {
+            one.name: one.value for one in topic.describe_settings() if one.value != one.default
+        }
+        found[f"{name}: records"] = [
+            line(one.partition, one.offset, one.timestamp_ms, one.key, one.value, *one.headers)
+            for partition in range(topic.partition_count)
+            for one in topic.read(partition)
+        ]
+    found["scheduled"] = [
+        line(one.schedule_id, one.deliver_at_ms, one.partition, one.key, one.value, *one.headers)
+        for one in store.topic("mails").scheduled()
+    ]
+    found["groups"] = [
+        line(group.group_id, one.topic, one.partition, one.committed, one.metadata, one.delayed)
+        for group in store.admin.groups()
+        for one in group.partitions
+        if one.committed is not None
+    ]
+    found["group settings"] = store.admin.group_settings("workers")["share_partition_max_record_locks"]
+    found["store"] = line(store.admin.cluster_id, store.settings["segment_bytes"])
+    found["users"] = store.admin.users()
+    found["acls"] = sorted(
+        line(
+            one.principal,
+            one.operation,
+            one.resource_type,
+            one.resource_name,
+            one.pattern_type,
+            one.host,
+            one.permission,
+        )
+        for one in store.admin.acls()
+    )
+    found["quotas"] = [line(*one) for one in quotas.quotas_of(engine_of(store)).items()]
+    return found
+
+
+def main() -> None:
+    clock.wall_ns = lambda: NOW_MS * 1_000_000
+    RELEASES.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as directory, chdir(directory):
+        for name in LAYOUTS.values():
+            Path("work").mkdir()
+            fill(name)
+        with tarfile.open(RELEASES / f"{kafkalite.__version__}.tar.xz", "x:xz") as archive:  # never overwrites
+            archive.add("closed")
+            archive.add("killed")
+        for layout, name in LAYOUTS.items():
+            with kafkalite.connect(f"closed/{name}", create=False) as store:
+                text = json.dumps(contents(store), indent=1)
+            (RELEASES / f"{kafkalite.__version__}-{layout}.json").write_text(text + "\n")
+    for path in sorted(RELEASES.glob(f"{kafkalite.__version__}[-.][!0-9]*")):
+        print(f'"{path.name}": "{hashlib.sha256(path.read_bytes()).hexdigest()}",')
+
+
+if __name__ == "__main__":
+    main()
