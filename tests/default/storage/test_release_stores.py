@@ -177,11 +177,16 @@ def kinds_in_the_code() -> Iterator[tuple[str, object]]:
     yield from (("magic", magic) for magic in envelope.MAGICS)
     yield from (("codec", codec) for codec in compression.CODEC_NAMES)
     yield from (("attribute bit", int(bit)) for bit in documented("0 to 2", r"^\| (\d+) \|"))
+    for name in ("LOG_APPEND_TIME", "TRANSACTIONAL", "CONTROL", "DELETE_HORIZON", "NO_TIMESTAMPS", "NEXT_EPOCH"):
+        yield "attribute bit", getattr(envelope, name).bit_length() - 1
     yield from (("marker", kind) for kind in (control.ABORT, control.COMMIT))
     yield from (("fact", name) for name in documented('`["topic"', r'^\| `\["(\w+)"'))
     yield from (("topic field", name) for name in ("unchosen", "grown", "added_start"))
     yield from (("record", kind.__name__) for kind in internal_records.KINDS if kind.__name__ not in NEVER_WRITTEN)
-    yield from (("transaction field", name) for name in ("begins", "groups", "offsets", "is_renewed"))
+    yield from (
+        ("transaction field", name)
+        for name in ("begins", "groups", "offsets", "is_renewed", "ended_start_timestamp_ms")
+    )
     yield from (("delayed", kind) for kind in constants(delayed, 1))
     yield from (("index table", table) for table in (*constants(index, 1), *ledger.TABLES))
     yield from (("secondary index", name) for name in constants(secondary, 2) if name.startswith(index.SECONDARY))
@@ -221,7 +226,9 @@ def kinds_of_record(log_id: int, key: bytes, value: bytes) -> Iterator[tuple[str
         record = internal_records.decode(log_id, key, value)
         yield "record", type(record).__name__
         if isinstance(record, internal_records.TransactionLog):
-            yield from (("transaction field", name) for name in dir(record) if getattr(record, name, None))
+            yield from (
+                ("transaction field", name) for name in dir(record) if (getattr(record, name, None) or -1) != -1
+            )
 
 
 def kinds_in_the_index(path: Path) -> Iterator[tuple[str, object]]:
