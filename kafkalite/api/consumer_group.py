@@ -205,7 +205,8 @@ class ConsumerGroup(Generic[K, V]):
                 if self._on_revoked is not None and member.positions:
                     self._on_revoked(self, self.assignment)
             finally:
-                self._member = self._in_flight = None
+                # An async iterator refers to this group, and that cycle would keep the member's file mapped.
+                self._member = self._in_flight = self._requester = None
                 member.leave(is_final=self.settings["group_instance_id"] is None)
 
     def stop(self) -> None:

@@ -105,16 +105,16 @@ def _wrap_future(done: "Future[T]") -> "asyncio.Future[T]":
     loop = asyncio.get_running_loop()
     known: asyncio.Future[T] = loop.create_future()
 
-    def resolve() -> None:
+    def resolve(finished: "Future[T]") -> None:  # closing over `done` would keep its result in a reference cycle
         if known.done():
             return
-        error = done.exception()
+        error = finished.exception()
         if error is None:
-            known.set_result(done.result())
+            known.set_result(finished.result())
         else:
             known.set_exception(error)
 
-    done.add_done_callback(lambda _: call_in_loop(loop, resolve))
+    done.add_done_callback(lambda finished: call_in_loop(loop, resolve, finished))
     return known
 
 

@@ -1,8 +1,10 @@
 """Async consumer groups: confirmation, commits, waiting, cancellation and callbacks."""
 
 import asyncio
+import gc
 import re
 import threading
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -17,6 +19,7 @@ from kafkalite.errors import ClosedError, ConcurrentUseError, FencedMemberError,
 from kafkalite.system.member_file import HEARTBEAT
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
 from tests.kit.internals import membership
+from tests.kit.manual_clock import until
 
 ZERO = TopicPartition("t", 0)
 
@@ -37,6 +40,25 @@ async def test_group_delivers_each_record_and_commits_confirmed_offsets(path: Pa
             assert [record async for record in group.records()] == []
             assert await group.committed() == {TopicPartition("t", number): 10 for number in range(3)}
         assert repr(group) == "<aio.ConsumerGroup 'g', not entered>"
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+@in_loop
+async def test_closing_unmaps_the_members_file_without_a_garbage_collection(path: Path, breaks: bool) -> None:
+    """Windows cannot delete a store while one of its files is mapped."""
+    gc.disable()
+    try:
+        async with aio.connect(path) as store:
+            await (await store.topic("t")).append_many([b"1", b"2"])
+            async with store.consumer_group("g", "t") as group:
+                async for _ in group.records():
+                    if breaks:
+                        break
+                mapped = weakref.ref(membership(group._sync).file.words.obj)
+        await turns(3)
+        until(lambda: mapped() is None, "the file is unmapped")
+    finally:
+        gc.enable()
 
 
 @in_loop
