@@ -50,7 +50,7 @@ class Child:
     def await_line(self) -> str:
         """Return the next line of the child's output, or raise `DemoFailedError` if it exits first."""
         assert self.process.stdout is not None
-        line = self.process.stdout.readline()
+        line: str = self.process.stdout.readline()
         if not line:
             self._fail(*self._end())
         return line.rstrip("\n")

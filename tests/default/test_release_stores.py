@@ -46,7 +46,7 @@ NEVER_WRITTEN = {
     "ShareGroupTargetAssignmentMember", "ShareGroupTargetAssignmentMetadata", "ShareUpdate",
 }  # fmt: skip
 """Kafka's internal records that kafkalite can decode, but does not append to a journal."""
-FORMAT = Path(__file__).parents[3] / "docs" / "format.md"
+FORMAT = Path(__file__).parents[2] / "docs" / "format.md"
 
 every_release = pytest.mark.parametrize("version", VERSIONS)
 every_layout = pytest.mark.parametrize("layout", LAYOUTS)
