@@ -175,9 +175,8 @@ class Sleeper:
         elif is_readable(self.receiver.fileno(), seconds):
             self.drain()
 
-    def drain(self) -> list[int] | None:
-        """Read the wake-ups that have arrived. Return their slots, or None if some may be missing."""
-        received = b""
+    def drain(self, received: bytes = b"") -> list[int] | None:
+        """Read the wake-ups that follow `received`. Return the slots of all, or None if some may be missing."""
         with contextlib.suppress(BlockingIOError):
             while self.receiver is not None and (message := self.receiver.recv(4096)):
                 received += message

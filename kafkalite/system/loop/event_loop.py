@@ -11,16 +11,19 @@ from kafkalite.system.platform import Receiver
 
 
 def when_readable(
-    loop: asyncio.AbstractEventLoop, receiver: Receiver, call: Callable[[], None]
+    loop: asyncio.AbstractEventLoop, receiver: Receiver, call: Callable[[bytes], None]
 ) -> Callable[[], object]:
-    """Call a function after each wake-up that a receiver gets. Return a function that stops this."""
+    """Call a function after each wake-up that a receiver gets. Return a function that stops this.
+
+    The function gets the bytes that had to be read to notice the wake-up, if any.
+    """
 
     async def receive() -> None:
-        while await loop.sock_recv(cast("socket.socket", receiver), 1):
-            call()
+        while message := await loop.sock_recv(cast("socket.socket", receiver), 4096):
+            call(message)
 
     try:
-        loop.add_reader(receiver.fileno(), call)
+        loop.add_reader(receiver.fileno(), call, b"")
     except NotImplementedError:
         return loop.create_task(receive(), name="kafkalite-wake-ups").cancel
     return functools.partial(loop.remove_reader, receiver.fileno())

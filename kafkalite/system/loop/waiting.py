@@ -121,8 +121,8 @@ class LogWatcher:
                 if tasks.pop(asleep, None) and not tasks:
                     del self._asleep[key]
 
-    def _on_wakeup(self, sleeper: Sleeper) -> None:
-        self.wake(sleeper.drain())
+    def _on_wakeup(self, sleeper: Sleeper, received: bytes) -> None:
+        self.wake(sleeper.drain(received))
 
 
 def _wake(asleep: "asyncio.Future[None]") -> None:

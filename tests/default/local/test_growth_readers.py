@@ -127,9 +127,12 @@ def test_a_wakeup_reaches_only_the_readers_of_its_log(store: Store) -> None:
 @pytest.mark.parametrize(
     ("grown", "expected"), [([16], [0]), ([150], [2]), (list(range(100, 100 + wakeup.MAX_SLOTS + 1)), [0, 1, 2])]
 )
+@pytest.mark.parametrize("can_watch", [True, False], ids=["watching", "receiving"])
 def test_a_loop_wakes_only_the_tasks_of_a_log(
-    store: Store, monkeypatch: pytest.MonkeyPatch, grown: list[int], expected: list[int]
+    store: Store, monkeypatch: pytest.MonkeyPatch, grown: list[int], expected: list[int], can_watch: bool
 ) -> None:
+    if not can_watch:  # like the default loop of Windows
+        monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", asyncio.AbstractEventLoop.add_reader)
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 600)
     service = engine_of(store).wakeup
 
