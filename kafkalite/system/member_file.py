@@ -209,6 +209,7 @@ class MemberFiles:
         if self.own.pop(file.name, None) is not None:
             with contextlib.suppress(OSError):  # already closed
                 disk.unlock_call(self._fd, _byte(file.name))()
+            file.words = memoryview(bytearray(file.words)).cast("Q")  # on Windows, a map would keep the directory
 
     def end(self, file: MemberFile) -> None:
         """Remove a member of this process permanently."""

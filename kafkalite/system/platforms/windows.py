@@ -102,6 +102,7 @@ boot_ns = time.perf_counter_ns
 
 
 def _error(path: Path | None = None) -> OSError:
+    """Return the last error. Raise it directly: in a variable it forms a cycle that keeps the callers' files open."""
     number = ctypes.get_last_error()
     arguments = _ERRNOS.get(number), ctypes.FormatError(number).rstrip("."), path and os.fspath(path)
     return OSError(*arguments) if number in _ERRNOS else OSError(*arguments, number)
@@ -112,10 +113,9 @@ def _opened(path: Path, access: int, how: int = _OPEN_EXISTING, flags: int = 0) 
         raise OSError(errno.ELOOP, "it is a link", os.fspath(path))
     handle: int = _create(os.fspath(path), access, _SHARE_ALL, None, how, flags, None)
     if handle == _INVALID_HANDLE:
-        error = _error(path)
-        if error.winerror == _ACCESS_DENIED and not flags and path.is_dir():
+        if ctypes.get_last_error() == _ACCESS_DENIED and not flags and path.is_dir():
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(path))
-        raise error
+        raise _error(path)
     return handle
 
 
@@ -246,10 +246,9 @@ def reserve(_fd: int, _start: int, _end: int) -> bool:
 def punch_hole(fd: int, start: int, end: int) -> bool:
     for code, argument in ((_SET_SPARSE, b""), (_SET_ZERO_DATA, struct.pack("qq", start, end))):
         if not _control(_handle(fd), code, argument or None, len(argument), None, 0, DWORD(), None):
-            error = _error()
-            if error.winerror in _CANNOT_PUNCH:
+            if (number := ctypes.get_last_error()) in _CANNOT_PUNCH:
                 return False
-            raise BlockingIOError(errno.EAGAIN, error.strerror) if error.winerror == _USER_MAPPED_FILE else error
+            raise BlockingIOError(errno.EAGAIN, _error().strerror) if number == _USER_MAPPED_FILE else _error()
     return True
 
 

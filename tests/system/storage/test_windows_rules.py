@@ -1,6 +1,7 @@
 """Operations on the files of a store under the rules of Windows."""
 
 import os
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,14 @@ def test_the_rules_refuse_what_windows_refuses(tmp_path: Path) -> None:
             disk.punch_hole(file.fd, 4096, 8192)
         assert len(rules.violations) == 4
         rules.violations.clear()
+
+
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_a_closed_member_keeps_no_file(path: Path, kind: str) -> None:
+    with windows_rules(), kafkalite.connect(path) as store:
+        store.topic("t").append_many([b"a", b"b"])
+        with getattr(store, kind)("g", "t") as group:
+            assert [record.value for record in islice(group, 1)] == [b"a"]
 
 
 def test_a_vacuum(tmp_path: Path) -> None:
