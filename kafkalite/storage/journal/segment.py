@@ -36,6 +36,7 @@ OFD lock lasts while any duplicate is open, so a map in a forked child would kee
 """
 
 import contextlib
+import errno
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
@@ -46,10 +47,10 @@ from kafkalite.config import KIB
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
+    KafkaliteError,
     StoreBusyError,
     StoreFullError,
     StoreGoneError,
-    StorePermissionError,
 )
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.journal import frame, superblock
@@ -374,8 +375,10 @@ def _truncate_unmapped(fd: int) -> None:
     """Empty a file where the system refuses that under a map, as Windows does. Then raise `BlockingIOError`."""
     try:
         disk.truncate(fd, 0)
-    except StorePermissionError as error:
-        raise BlockingIOError(str(error)) from error
+    except KafkaliteError as error:
+        if getattr(error.__cause__, "errno", None) in (errno.EACCES, errno.EINVAL):  # the latter under Wine
+            raise BlockingIOError(str(error)) from error
+        raise
 
 
 def file_name(number: int) -> str:

@@ -94,11 +94,17 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     assert used(path) < 4 * SEGMENT_BYTES
 
 
-def test_a_scan_continues_in_a_removed_file(open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_continues_in_a_removed_file(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
+) -> None:
+    """Where the scan's map prevents the removal, the file is removed after the scan."""
+    file = tmp_path / "s" / segment.file_name(3)
     monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     store = filled(open_store, tmp_path / "s")
     with contextlib.closing(journal_of(tmp_path / "s")) as other:
         scan = other.search(other.header(3).start)
         store.delete_topic("gone")
-        assert not (tmp_path / "s" / segment.file_name(3)).exists()
+        assert file.exists() == disk.MAPS_PIN_SPACE
         assert len(list(scan)) > 1
+    manual_clock.advance(cleaner.RETRY_SECONDS)
+    assert not file.exists()
