@@ -161,7 +161,9 @@ class ManualClock:
 
 
 def _has_other_threads() -> bool:
-    return any(not thread.daemon for thread in threading.enumerate() if thread is not threading.main_thread())
+    """Return whether the test has started a thread. On Windows, pytest-timeout has one for every test."""
+    others = (one for one in threading.enumerate() if one is not threading.main_thread() and not one.daemon)
+    return any(not thread.name.startswith("pytest_timeout") for thread in others)
 
 
 def until(ready: Callable[[], object], what: str = "the condition holds") -> None:

@@ -214,6 +214,11 @@ class Child:
         return ChildError("\n".join([f"child {self.pid} {what}; it said:", *(said or ["  nothing"])]))
 
 
+def is_running(pid: int) -> bool:
+    """Whether there is such a process. One that only waits to be reaped has ended."""
+    return not native.process_state(pid).startswith(("exited", "ended"))
+
+
 def wait_stopped(pid: int) -> None:
     """Wait until a child is stopped or has ended, without reaping it. On macOS, `os.waitid` needs Python 3.13."""
     if sys.platform == "linux" and hasattr(os, "waitid"):

@@ -24,11 +24,19 @@ class Cut(NamedTuple):
     then: Callable[[], object] = bool
 
 
+def _receive(source: socket.socket, size: int) -> bytes:
+    """Return exactly `size` bytes. Wine ignores MSG_WAITALL."""
+    data = bytearray()
+    while len(data) < size:
+        if not (part := source.recv(size - len(data))):
+            raise ConnectionError
+        data += part
+    return bytes(data)
+
+
 def _frame(source: socket.socket) -> bytes:
-    size = source.recv(4, socket.MSG_WAITALL)
-    if len(size) < 4:
-        raise ConnectionError
-    return size + source.recv(int.from_bytes(size), socket.MSG_WAITALL)
+    size = _receive(source, 4)
+    return size + _receive(source, int.from_bytes(size))
 
 
 class Proxy:

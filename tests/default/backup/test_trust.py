@@ -366,6 +366,7 @@ def test_commits_are_not_added_across_an_unfinished_generation(site: Site) -> No
         site.restored()
 
 
+@pytest.mark.needs("symlinks")
 def test_a_directory_may_be_a_link_but_contain_none(site: Site) -> None:
     (link := site.directory / "link").symlink_to(site.bucket)
     site.append()

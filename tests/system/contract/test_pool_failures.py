@@ -23,17 +23,17 @@ from kafkalite.system import clock
 from tests.default.api.workers.test_pool import fill
 from tests.default.contract.kit import blocking_only, only
 from tests.kit.manual_clock import until
-from tests.kit.procs import Child
+from tests.kit.procs import KILL, Child, is_running
 from tests.system.api.workers import fatal_handlers as handlers
 from tests.system.api.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
 from tests.system.api.workers.worker_handlers import events, values
-from tests.system.cli.commands.test_work import is_running
 
 __all__ = ["_event_directory"]  # fixtures
-pytestmark = [blocking_only("asyncio has no `run`"), pytest.mark.needs("signals")]
+pytestmark = blocking_only("asyncio has no `run`")
+needs_signals = pytest.mark.needs("signals")
 everywhere = only("file", "served", "replicated")
 both_handlers = pytest.mark.parametrize("handler", ["blocking", "concurrent"])
-KILLED = -signal.SIGKILL
+KILLED = -KILL
 Work = Callable[..., Child]
 
 
@@ -108,7 +108,7 @@ def test_an_orphan_does_not_keep_its_record(
     fill(store, [job.encode(), b"b"])
     old = work(handler, is_queue)
     orphan = pid_of(job)
-    os.kill(old.pid, signal.SIGKILL)
+    os.kill(old.pid, KILL)
     work(handler, is_queue, "--burst").succeed()
     assert set(values("handled")) == {job, "b"}
     until(lambda: not is_running(orphan))
@@ -124,13 +124,14 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
         kafkalite.connect({target!r}).consumer_group("g", "jobs").run(handlers.blocking, job_timeout=2)"""
     with Child([sys.executable, "-c", code]) as old:
         orphan = pid_of("gil")
-        os.kill(old.pid, signal.SIGKILL)
+        os.kill(old.pid, KILL)
         until(lambda: not is_running(orphan))
 
 
 @pytest.mark.matrix
 @everywhere
 @both_kinds
+@needs_signals
 def test_an_orphan_finishes_its_record_and_starts_no_other(store: kafkalite.Store, work: Work, is_queue: bool) -> None:
     fill(store, [*numbers(40), b"parent", b"x", b"y"])
     assert work("blocking", is_queue).wait() == KILLED
@@ -145,6 +146,7 @@ def test_an_orphan_finishes_its_record_and_starts_no_other(store: kafkalite.Stor
 @everywhere
 @both_kinds
 @both_handlers
+@needs_signals
 def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
     store: kafkalite.Store, work: Work, is_queue: bool, handler: str
 ) -> None:
@@ -158,6 +160,7 @@ def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
 
 @pytest.mark.full
 @everywhere
+@needs_signals
 def test_the_killer_is_found_far_from_the_start(store: kafkalite.Store, work: Work) -> None:
     fill(store, [*numbers(2 * WINDOW + 50), b"killer", b"y"])
     restart(partial(work, "blocking", False, "--burst", "--on-error", "skip"), 6).succeed()
@@ -166,6 +169,7 @@ def test_the_killer_is_found_far_from_the_start(store: kafkalite.Store, work: Wo
 
 @pytest.mark.full
 @everywhere
+@needs_signals
 def test_by_default_the_killer_stops_a_pool_and_the_next_one_delivers_it(store: kafkalite.Store, work: Work) -> None:
     fill(store, [b"killer"])
     last = restart(partial(work, "blocking", False, "--burst"), 4)
@@ -176,6 +180,7 @@ def test_by_default_the_killer_stops_a_pool_and_the_next_one_delivers_it(store: 
 @pytest.mark.full
 @everywhere
 @both_kinds
+@needs_signals
 def test_kills_at_different_records_do_not_add_up(store: kafkalite.Store, work: Work, is_queue: bool) -> None:
     given = [b"a", *(b"once-%d" % number for number in range(5)), b"z"]
     fill(store, given)
@@ -197,6 +202,7 @@ def test_marks_do_not_cost_a_commit_for_each_record(store: kafkalite.Store) -> N
 @everywhere
 @both_kinds
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
+@needs_signals
 def test_a_burst_that_a_signal_stops_has_not_succeeded(
     store: kafkalite.Store, work: Work, tmp_path: Path, is_queue: bool, number: signal.Signals, status: int
 ) -> None:
@@ -310,6 +316,7 @@ def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkal
 
 @only("file")
 @pytest.mark.parametrize("is_async", [False, True], ids=["blocking", "async"])
+@needs_signals
 def test_children_of_a_handler_handle_signals_as_usual(store: kafkalite.Store, is_async: bool) -> None:
     fill(store, [b"a"])
     handler, lifespan = handlers.start_children, None

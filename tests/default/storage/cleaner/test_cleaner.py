@@ -352,7 +352,7 @@ def full_above(most: int) -> Callable[[int, int, int], None]:
     fill_with_zeros = disk.fill_with_zeros
 
     def limited(fd: int, start: int, end: int) -> None:
-        if end - start > most:
+        if end - start > most and not disk.known_path(fd).endswith("reserve"):  # Windows fills the reserve with zeros
             raise OSError(28, "No space left on device")
         fill_with_zeros(fd, start, end)
 

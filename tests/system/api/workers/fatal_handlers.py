@@ -28,13 +28,20 @@ def _seconds(record: Any) -> float:
     return {b"bystander": 2.0, b"killer": 0.5}.get(record.value, 0)
 
 
+def _hold_the_gil() -> None:
+    if sys.platform == "win32":
+        ctypes.PyDLL("kernel32").Sleep(600_000)
+    else:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        ctypes.PyDLL(None).sleep(600)
+
+
 def _act(record: Any) -> None:
     is_first_once = record.value.startswith(b"once") and values("began").count(record.value.decode()) == 1
     if record.value == b"killer" or is_first_once:
         os.killpg(0, signal.SIGKILL)
     elif record.value == b"gil" and values("began").count("gil") == 1:
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        ctypes.PyDLL(None).sleep(600)
+        _hold_the_gil()
     elif record.value == b"parent":  # the worker's other threads get no chance to notice
         parent = os.getppid()
         sys.setswitchinterval(600)

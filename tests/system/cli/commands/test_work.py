@@ -17,7 +17,7 @@ import pytest
 import kafkalite
 from tests.default.cli.commands.test_work import directory
 from tests.default.cli.conftest import Run
-from tests.kit.procs import Child
+from tests.kit.procs import Child, is_running
 
 __all__ = ["directory"]  # fixtures
 PATIENCE_S = 60
@@ -138,13 +138,6 @@ def test_workers_end_when_their_supervisor_was_killed(waiting: "subprocess.Popen
     while is_running(worker_of(waiting)):
         assert time.monotonic() < patience
         time.sleep(0.02)
-
-
-def is_running(pid: int) -> bool:
-    try:
-        return ") Z" not in Path(f"/proc/{pid}/stat").read_text()
-    except FileNotFoundError:
-        return False
 
 
 def test_terminal_shows_the_workers_and_the_lag(directory: Path, orders: Path) -> None:
