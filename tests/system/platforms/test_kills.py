@@ -1,6 +1,7 @@
 """Writers, group members and the cleaner are killed at random moments. This runs on every platform."""
 
 import contextlib
+import os
 import random
 import time
 from collections import Counter
@@ -12,12 +13,13 @@ import kafkalite
 from tests.kit.procs import AckFile, Child, function
 
 ROLES = "tests.system.platforms.roles"
+KILLS = int(os.environ.get("KAFKALITE_KILLS", "200"))
 CAST = ("write", "copy", "clean", "write", "copy")
 
 
 def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, pytestconfig: pytest.Config) -> None:
     """A hang is a process that does not report within a minute. In every fifth round, all processes die together."""
-    wanted, chance, acks = 200 if pytestconfig.getoption("full") else 6, random.Random(seed), path.with_name("acks")
+    wanted, chance, acks = KILLS if pytestconfig.getoption("full") else 6, random.Random(seed), path.with_name("acks")
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
         store.topic("events", partitions=4)
         store.topic("copies")
