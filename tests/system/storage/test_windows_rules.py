@@ -1,14 +1,13 @@
 """Operations on the files of a store under the rules of Windows."""
 
 import os
-from itertools import islice
 from pathlib import Path
 
 import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import StoreFailedError
+from kafkalite.errors import DeserializationError, StoreFailedError
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.cleaner.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
@@ -43,12 +42,14 @@ def test_the_rules_refuse_what_windows_refuses(tmp_path: Path) -> None:
         rules.violations.clear()
 
 
-@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
-def test_a_closed_member_keeps_no_file(path: Path, kind: str) -> None:
+def test_a_closed_member_keeps_no_file(path: Path) -> None:
     with windows_rules(), kafkalite.connect(path) as store:
-        store.topic("t").append_many([b"a", b"b"])
-        with getattr(store, kind)("g", "t") as group:
-            assert [record.value for record in islice(group, 1)] == [b"a"]
+        store.topic("t").append(b"not JSON")
+        with (
+            store.consumer_group("g", store.topic("t", value=kafkalite.JSON)) as group,
+            pytest.raises(DeserializationError) as _kept,  # its traceback refers to the member
+        ):
+            next(iter(group))
 
 
 def test_a_vacuum(tmp_path: Path) -> None:
