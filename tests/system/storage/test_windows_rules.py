@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import StoreFailedError
+from kafkalite.errors import DeserializationError, StoreFailedError
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.cleaner.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
@@ -40,6 +40,16 @@ def test_the_rules_refuse_what_windows_refuses(tmp_path: Path) -> None:
             disk.punch_hole(file.fd, 4096, 8192)
         assert len(rules.violations) == 4
         rules.violations.clear()
+
+
+def test_a_closed_member_keeps_no_file(path: Path) -> None:
+    with windows_rules(), kafkalite.connect(path) as store:
+        store.topic("t").append(b"not JSON")
+        with (
+            store.consumer_group("g", store.topic("t", value=kafkalite.JSON)) as group,
+            pytest.raises(DeserializationError) as _kept,  # its traceback refers to the member
+        ):
+            next(iter(group))
 
 
 def test_a_vacuum(tmp_path: Path) -> None:
