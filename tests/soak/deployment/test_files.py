@@ -78,13 +78,16 @@ def test_the_services_of_the_compose_file_bill_an_order(tmp_path: Path) -> None:
             return check.wait() == 0
 
     assert not is_healthy()
+    waiting = "topic 'orders' does not exist yet: waiting until it is created"
     with contextlib.ExitStack() as stack:
-        for name in ("kafkalite", "web", "worker"):
+        for name in ("kafkalite", "worker", "web"):  # Compose starts the last two at once, and `web` creates the topic
             service = services["services"][name]
             variables, commands = image(service["build"]["target"])
             command = service.get("command") or commands["CMD"]
             children[name] = stack.enter_context(machine.start(command, variables | service["environment"]))
             until(is_healthy)
+            if name == "worker":
+                until(lambda: any(waiting in line for line in children["worker"].complaints))
         until(lambda: get(machine.web, "/docs")[0] == 200)
         url, headers = f"http://127.0.0.1:{machine.web}/orders", {"Content-Type": "application/json"}
         urllib.request.urlopen(urllib.request.Request(url, b'{"item": "tea"}', headers)).close()
@@ -94,7 +97,8 @@ def test_the_services_of_the_compose_file_bill_an_order(tmp_path: Path) -> None:
         for name in ("worker", "kafkalite"):
             children[name].process.terminate()
             children[name].succeed()
-            assert all(json.loads(line)["level"] == "info" for line in children[name].complaints)
+            problems = [one["message"] for one in map(json.loads, children[name].complaints) if one["level"] != "info"]
+            assert problems == ([waiting] if name == "worker" else [])
 
 
 def check_exposition(text: str) -> None:
