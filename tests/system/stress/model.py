@@ -22,7 +22,7 @@ import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Acknowledgement, AcknowledgeType
-from kafkalite.errors import OffsetOutOfRangeError, UnknownPartitionError
+from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownPartitionError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -412,8 +412,12 @@ class Round:
         target = self.folder / "copy.klite"
         try:
             status = Mirror(self.path, target, [name]).run(until="end")
-        except OffsetConflictError:
+        except (OffsetConflictError, TopicSettingsError) as error:
             assert name in self.may_conflict
+            if isinstance(error, TopicSettingsError):  # an empty copy has no conflict, but may have too few partitions
+                with kafkalite.connect(target) as mirrored:
+                    assert mirrored.topic(name).partition_count < self.store.topic(name).partition_count
+                    assert not pairs_of(mirrored, name)
             self.delete_copy(name)
             status = Mirror(self.path, target, [name]).run(until="end")
             self.counts["mirror conflicts"] += 1
