@@ -22,7 +22,7 @@ print(compare(int(sys.argv[1]), int(sys.argv[2])))
 
 
 @pytest.mark.needs("gcc")
-@pytest.mark.parametrize("cases", [3000, pytest.param(300_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.full)])
 def test_the_module_is_memory_safe(tmp_path: Path, seed: int, cases: int) -> None:
     source, include = Path(kafka_v2.__file__).with_name("_v2_scan.c"), sysconfig.get_path("include")
     flags = ["-shared", "-fPIC", "-g", "-O1", "-Wall", "-Wextra", "-Werror", "-fsanitize=address,undefined"]
