@@ -15,6 +15,10 @@ def test_the_recordings_are_kafkas_responses(tmp_path: Path) -> None:
     with apache_kafka(tmp_path, 1, *suite.KAFKA_SETTINGS, version=suite.KAFKA) as broker:
         host, port = broker.bootstrap.split(":")
         found = suite.on_kafka((host, int(port)), suite.SCENARIOS)
+        # Kafka verifies concurrent transactions in one batch, and chooses all error codes by one request's version.
+        for name in found:
+            if not os.environ.get("REWRITE") and suite.differences(name, suite.recorded(name), found[name]):
+                found |= suite.on_kafka((host, int(port)), [name])
     if os.environ.get("REWRITE"):
         for name, responses in found.items():
             suite.record(name, responses)

@@ -279,6 +279,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_in_flight_record(sto
 
     def watch(status: PoolStatus) -> None:
         living = [one.pid for one in status.workers if one.state == "running" and one.pid is not None]
+        living = [pid for pid in living if pid not in killed]  # the pool may not have noticed the last death yet
         if living and len(killed) < 5:
             killed.append(chance.choice(living))
             os.kill(killed[-1], KILL)
