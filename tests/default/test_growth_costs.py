@@ -44,9 +44,8 @@ def assert_all_flat(measure: Measure, store: Store, user: Store, operations: Map
     crowded.prepare(store)
     for fill in FILLERS.values():
         fill(store, 4)
-    for name in operations:  # a first call may take another path, such as one that finds no stored types
-        cost(name)
-    small = {name: min(cost(name), cost(name), key=lambda one: one.lines) for name in operations}
+    # The median, because a first call may take another path, and a client may need one fetch less than usual.
+    small = {name: sorted((cost(name) for _ in range(5)), key=lambda one: one.lines)[2] for name in operations}
     for fill in FILLERS.values():
         fill(store, MORE)
     check_each(operations, check)
