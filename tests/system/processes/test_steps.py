@@ -170,7 +170,7 @@ def test_killed_at_every_step_of_appends_that_roll(
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_killed_at_every_step_from_creation_to_closing(fork: Fork, scratch: Path, suffix: str, durability: str) -> None:
     killed = sweep(fork, scratch, suffix, life, {"durability": durability})
-    assert {"create", "truncate" if suffix else "mkdir", "write", "index", "flush", "flushed", "unlink"} <= set(killed)
+    assert {"create", "mkdir", "write", "index", "flush", "flushed", "unlink"} <= set(killed)
 
 
 @pytest.mark.full
