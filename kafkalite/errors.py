@@ -247,7 +247,7 @@ class StoreBusyError(TransientError, TimeoutError):
     """Timed out waiting for a store lock; the message names the process that holds it."""
 
     code = 7
-    fix = "Resume or terminate the stopped process. A producer waits longer with a higher max_block_ms."
+    fix = "Resume or terminate the stopped process, or raise the producer's max_block_ms and delivery_timeout_ms."
 
 
 class StoreFullError(TransientError, OSError):
