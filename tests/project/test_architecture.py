@@ -79,6 +79,12 @@ def test_finalizers_leave_all_work_to_the_background_thread() -> None:
     assert calls - {"getattr", "hasattr"} == {"lifecycle.leaked"}
 
 
+def test_the_tests_of_the_library_start_no_server() -> None:
+    """The sample of the next test would miss it: `kafkalite.serve` imports the server when it is used."""
+    modules = (path for name in LIBRARY_TESTS for path in (ROOT / "tests" / "default" / name).rglob("*.py"))
+    assert [path.relative_to(ROOT) for path in modules if "kafkalite.serve(" in path.read_text()] == []
+
+
 def test_the_library_passes_its_tests_without_the_optional_packages(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
@@ -86,7 +92,7 @@ def test_the_library_passes_its_tests_without_the_optional_packages(
     shutil.copytree(PACKAGE, tmp_path / "kafkalite", ignore=lambda at, _: OPTIONAL if Path(at) == PACKAGE else ())
     shutil.copytree(ROOT / "tests", tmp_path / "tests")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
-    chosen = () if pytestconfig.getoption("full") else ("-k", "test_store or test_topic or test_transaction")
+    chosen = ("-n", "2") if pytestconfig.getoption("full") else ("-k", "test_store or test_topic or test_transaction")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:kafkalite", *chosen]
     done = subprocess.run(
         [*command, *(f"tests/default/{name}" for name in LIBRARY_TESTS)],
