@@ -46,6 +46,9 @@ MAX_MESSAGE_BYTES: Final = 1_000_000_000
 """The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """Kafka's `transaction.timeout.ms`: when the cluster aborts a transaction that was left open."""
+MAX_IDLE_MS: Final = 60_000
+"""When a transactional client closes an idle connection. If a group had no coordinator, librdkafka looks it up again
+only when a connection changes, and ignores the timeout meanwhile (its issue 5456). Requests time out no later."""
 VISIBLE_SECONDS: Final = 1.0
 """How long to wait until readers see a committed transaction. Another open transaction may hide it for longer."""
 BATCH_OVERHEAD: Final = 61
@@ -96,6 +99,7 @@ class _Client:
         }
         if transactional_id is not None:
             client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
+            client_settings["connections_max_idle_ms"] = MAX_IDLE_MS
         self.producer = cluster.client(ProducerClient, **client_settings)
         self._outage = cluster.outage
         self.forks = lifecycle.forks

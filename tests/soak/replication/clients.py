@@ -118,7 +118,9 @@ class Clients:
         assert not producer.flush(120), "records stay undelivered"
 
     def _transactional(self, name: str) -> Producer:
-        producer = Producer(self._settings({"transactional.id": name, "transaction.timeout.ms": 30_000}))
+        # After a failover, librdkafka may wait for a change of any connection, without a timeout (its issue 5456).
+        settings = {"transactional.id": name, "transaction.timeout.ms": 30_000, "connections.max.idle.ms": 10_000}
+        producer = Producer(self._settings(settings))
         producer.init_transactions(30)
         return producer
 
