@@ -170,5 +170,6 @@ def test_consume_and_the_console_cost_what_the_key_has(local: Store, monkeypatch
         assert consumed(local, names[0], "-k", "7", *options)
         assert_flat(*(cost_of(partial(consumed, local, name, "-k", "7", *options)) for name in names), slack=100)
     for key in ("7", "missing"):
-        costs = (cost_of(partial(searched, local, name, Selection(key=key))) for name in names)
-        assert_flat(*costs, slack=3000 * (key == "7"))  # windows double, so there are two more for each page
+        small, large = (cost_of(partial(searched, local, name, Selection(key=key))) for name in names)
+        # Windows double, so there are two more for each page. What one costs depends on the platform's locks.
+        assert_flat(small, large, slack=small.lines // 6 * (key == "7"))
