@@ -16,6 +16,7 @@ from kafkalite import Store
 from kafkalite.cli import cli
 from kafkalite.console.records import RecordOperations, Selection
 from kafkalite.sql import stored
+from kafkalite.system.platform import native
 from tests.conftest import OpenStore
 from tests.kit.cost import assert_flat, cost_of
 
@@ -169,7 +170,7 @@ def test_consume_and_the_console_cost_what_the_key_has(local: Store, monkeypatch
     for options in ((), ("-o", "-2"), ("-o", "+1"), ("-o", "-2", "-p", "0")):
         assert consumed(local, names[0], "-k", "7", *options)
         assert_flat(*(cost_of(partial(consumed, local, name, "-k", "7", *options)) for name in names), slack=100)
+    windows = 3600 if native.NAME == "macOS" else 3000  # its locks take a fifth more lines
     for key in ("7", "missing"):
-        small, large = (cost_of(partial(searched, local, name, Selection(key=key))) for name in names)
-        # Windows double, so there are two more for each page. What one costs depends on the platform's locks.
-        assert_flat(small, large, slack=small.lines // 6 * (key == "7"))
+        costs = (cost_of(partial(searched, local, name, Selection(key=key))) for name in names)
+        assert_flat(*costs, slack=windows * (key == "7"))  # windows double, so there are two more for each page
