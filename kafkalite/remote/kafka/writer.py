@@ -10,6 +10,7 @@ If the commit of a transaction times out, its client is kept, and repeats the co
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -46,9 +47,6 @@ MAX_MESSAGE_BYTES: Final = 1_000_000_000
 """The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
 TRANSACTION_TIMEOUT_MS: Final = 60_000
 """Kafka's `transaction.timeout.ms`: when the cluster aborts a transaction that was left open."""
-MAX_IDLE_MS: Final = 60_000
-"""When a transactional client closes an idle connection. If a group had no coordinator, librdkafka looks it up again
-only when a connection changes, and ignores the timeout meanwhile (its issue 5456). Requests time out no later."""
 VISIBLE_SECONDS: Final = 1.0
 """How long to wait until readers see a committed transaction. Another open transaction may hide it for longer."""
 BATCH_OVERHEAD: Final = 61
@@ -99,7 +97,8 @@ class _Client:
         }
         if transactional_id is not None:
             client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
-            client_settings["connections_max_idle_ms"] = MAX_IDLE_MS
+            # After a rebootstrap, librdkafka waits for a group coordinator that it has discarded (its issue 5511).
+            client_settings["metadata_recovery_strategy"] = "none"
         self.producer = cluster.client(ProducerClient, **client_settings)
         self._outage = cluster.outage
         self.forks = lifecycle.forks
@@ -151,6 +150,32 @@ class _Client:
                     self.is_broken |= error.args[0].fatal() or error.args[0].code() == client_code("FATAL")
                     break
             sent.produced += 1
+
+    def send_offsets(self, offsets: list[TopicPartition], group: object, seconds: float, what: str) -> None:
+        """Add a group's offsets to the transaction. Raises `KafkaException` or `KafkaTimeoutError`.
+
+        librdkafka ignores the timeout while the group has no coordinator (its issue 5456), so another thread makes the
+        call. If that does not return, the client cannot abort, and is replaced.
+        """
+        seconds = min(seconds, TRANSACTION_TIMEOUT_MS / 1000)
+        outcome: Future[None] = Future()
+
+        def call() -> None:
+            try:
+                self.producer.send_offsets_to_transaction(offsets, group, seconds)
+                outcome.set_result(None)
+            except Exception as error:  # noqa: BLE001  (the caller raises it)
+                outcome.set_exception(error)
+
+        thread = threading.Thread(target=call, name="kafkalite-send-offsets", daemon=True)
+        thread.start()
+        thread.join(seconds + 1.0)
+        if not outcome.done():
+            raise KafkaTimeoutError(
+                f"{what}: the group's coordinator did not respond within {seconds:.0f} s. Nothing was committed: "
+                "repeat the transaction"
+            )
+        outcome.result()
 
     def finish_commit(self, seconds: float, what: str) -> None:
         """Repeat the commit of a transaction, which ends it one way or the other. Raises `KafkaTimeoutError`."""
@@ -409,16 +434,17 @@ class KafkaWriter:
         return error
 
     def _send_offsets(self, client: _Client, commit: Commit, deadline: Deadline) -> None:
+        what = f"{self._cluster.name}: committing offsets in a transaction"
         for sent in commit.group_offsets:
             rows: list[Any] = [(*one, offset, sent.metadata.get(one, "")) for one, offset in sent.offsets.items()]
             offsets = [TopicPartition(*row) for row in rows]
-            client.producer.send_offsets_to_transaction(offsets, self._metadata(sent.group), deadline.left())
+            client.send_offsets(offsets, self._metadata(sent.group), deadline.left(), what)
         if commit.member_offsets is not None:
             member, own, _ = commit.member_offsets
             assert isinstance(member, KafkaMember)
             member.refuse_replaced(own)
             offsets = [TopicPartition(name, number, offset) for (name, number), offset in own.items()]
-            client.producer.send_offsets_to_transaction(offsets, member.group_metadata(), deadline.left())
+            client.send_offsets(offsets, member.group_metadata(), deadline.left(), what)
 
     def _metadata(self, group: GroupMetadata) -> bytes:
         """Return librdkafka's serialized form of a group's metadata. Only a consumer of the group can create one."""

@@ -1,15 +1,9 @@
 """Records that a cluster does not take."""
 
-from typing import Any
-
 import pytest
 
 import kafkalite
 from kafkalite.errors import DeliveryError, RecordTooLargeError
-from kafkalite.protocol.apis.find_coordinator import Coordinator
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.remote.kafka import writer
-from kafkalite.server.apis import find_coordinator
 from tests.kit.races import paused_after_settling
 
 
@@ -52,28 +46,3 @@ def test_flush_does_not_report_a_callback_that_has_returned(plain: kafkalite.Sto
         producer.send(plain.topic("t"), b"x").add_done_callback(lambda _: None)
         producer.flush()
         producer.flush(0)
-
-
-@pytest.mark.slow
-def test_a_transaction_commits_offsets_after_the_group_had_no_coordinator(
-    plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After three refusals, librdkafka stops looking until one of its connections changes."""
-    found = find_coordinator._found
-    refusals = [ErrorCode.COORDINATOR_NOT_AVAILABLE] * 3
-
-    def refuse_at_first(key_type: int, key: str, brokers: Any, call: Any) -> Coordinator:
-        if key == "g" and refusals:
-            return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=refusals.pop(), error_message=None)
-        return found(key_type, key, brokers, call)
-
-    monkeypatch.setattr(writer, "MAX_IDLE_MS", 2000)
-    orders, first = plain.topic("orders"), kafkalite.TopicPartition("orders", 0)
-    with plain.producer(transactional_id="copy") as producer:
-        with producer.transaction() as transaction:  # so that the connections exist, and do not change
-            transaction.send(orders, b"1")
-            transaction.send_offsets({first: 0}, kafkalite.GroupMetadata("other"))
-        monkeypatch.setattr(find_coordinator, "_found", refuse_at_first)
-        with producer.transaction() as transaction:
-            transaction.send_offsets({first: 1}, kafkalite.GroupMetadata("g"))
-    assert (refusals, [one.committed for one in plain.admin.groups("g")[0].partitions]) == ([], [1])
