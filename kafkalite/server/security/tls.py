@@ -25,6 +25,7 @@ def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLC
         refuse_pem(name, path)
         Path(path).open("rb").close()  # its error names the file; that of ssl does not
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)  # Debian's Python sets none
     try:
         context.load_cert_chain(certificate, key, password=lambda: _refuse_encrypted(key))
     except ssl.SSLError as error:
