@@ -28,7 +28,8 @@ def test_kafka_pythons_integration_suite(tmp_path: Path) -> None:
     download = ["pip", "download", "-q", "--no-deps", "--no-binary", "kafka-python", "-d", str(tmp_path), package]
     subprocess.run([sys.executable, "-m", *download], check=True, timeout=300)
     with tarfile.open(next(tmp_path.glob("*.tar.gz"))) as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
     (source,) = tmp_path.glob("*/pyproject.toml")
     for name, text in LEFT_OUT.items():
         (source.parent / "test" / name).write_text(text)

@@ -1,5 +1,6 @@
 import java.util.HashMap;
 import java.util.Map;
+import java.util.UUID;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.common.serialization.StringSerializer;
 import org.springframework.context.support.GenericApplicationContext;
@@ -25,7 +26,8 @@ public class WithSpring {
             context.registerBean(NewTopic.class, () -> TopicBuilder.name(args[1]).configs(settings).build());
             context.refresh();
             var producers = new DefaultKafkaProducerFactory<>(connection, new StringSerializer(), new StringSerializer());
-            new KafkaTemplate<>(producers).send(args[1], "key", "started").get();
+            String key = UUID.randomUUID().toString(); // so that compaction keeps every record
+            new KafkaTemplate<>(producers).send(args[1], key, "started").get();
             producers.destroy();
         }
     }
