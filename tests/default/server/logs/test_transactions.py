@@ -46,6 +46,7 @@ from kafkalite.server.server import Server, serve
 from kafkalite.system import clock
 from tests.default.server.apis.test_consumer_groups import beat, join
 from tests.default.server.kit import fetch, produce_request, sent
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
 TIMEOUT_MS = 60_000
@@ -297,6 +298,7 @@ def test_an_abandoned_transaction_is_aborted(
     assert embedded(topic) == []
     later = clock.now_ms() + TIMEOUT_MS
     monkeypatch.setattr(clock, "now_ms", lambda: later)
+    until(lambda: embedded(topic), "the abort is visible")  # if the server aborts it first, its flush may be in flight
     assert embedded(topic) == [b"b"]
     assert producer.end(commit=True) in FENCED
 
