@@ -366,9 +366,14 @@ disk.at_fork(before=_prepare_fork, after_in_parent=_release_held, after_in_child
 
 def keep_forever(inherited: object) -> None:
     """Never finalize an object, not even at exit: in a child, that would wait for threads that do not exist."""
+    keeper()(inherited)
+
+
+def keeper() -> Callable[[object], None]:
+    """Return a `keep_forever` that also works while the interpreter shuts down, when imports fail."""
     import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
 
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+    return ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
 
 
 # Finalizers and exit

@@ -2,9 +2,12 @@
 
 import re
 import struct
+import sys
+import threading
 import weakref
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import confluent_kafka
@@ -16,7 +19,7 @@ from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
 from kafkalite.log import Outage, rarely
 from kafkalite.remote.failure import client_code, code_of, failure, translated
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
 
@@ -52,6 +55,20 @@ class ConsumerClient(confluent_kafka.Consumer):
 @translated
 class AdminClient(confluent_kafka.admin.AdminClient):
     """The library's admin client, which raises kafkalite's errors. Its futures do not: see `KafkaCluster.outcome`."""
+
+    _is_finalizing, _keep = staticmethod(sys.is_finalizing), staticmethod(lifecycle.keeper())  # globals vanish at exit
+
+    def __del__(self) -> None:
+        """Prevent the client's destruction where it would hang or abort the process.
+
+        The library completes pending requests in the client's own thread, and destruction waits for that thread. At
+        exit, Python blocks the thread forever. Before that, the garbage collector may run in the thread itself.
+        """
+        if self._is_finalizing():
+            self._keep(self)
+        elif isinstance(threading.current_thread(), threading._DummyThread):  # noqa: SLF001  (not started by Python)
+            _clients.add(self)  # the collector has removed it
+            background.after(0, partial(self.__exit__, None, None, None))
 
 
 def _let_clients_connect() -> None:
