@@ -55,11 +55,7 @@ SHARE_FETCH_VERSION: Final = 2
 def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[str, Any]) -> Backend:
     """Connect to the cluster at `kafka://HOST:PORT`, with the settings of the connection."""
     cluster = KafkaCluster(url, settings)
-    try:
-        cluster.connect()
-    except BaseException:
-        cluster.close()  # or its client would keep trying until the garbage collector runs
-        raise
+    cluster.connect()
     connection = ClusterConnection(hosts_of(url), settings)
     try:
         versions = connection.versions(settings["socket_connection_setup_timeout_ms"] / 1000)

@@ -366,20 +366,17 @@ disk.at_fork(before=_prepare_fork, after_in_parent=_release_held, after_in_child
 
 def keep_forever(inherited: object) -> None:
     """Never finalize an object, not even at exit: in a child, that would wait for threads that do not exist."""
-    keeper()(inherited)
-
-
-def keeper() -> Callable[[object], None]:
-    """Return a `keep_forever` that also works while the interpreter shuts down, when imports fail."""
     import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
 
-    return ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 # Finalizers and exit
 
 closed_at_exit: Final[weakref.WeakSet[Closable]] = weakref.WeakSet()
 """The open stores."""
+after_stores_close: Final[list[Action]] = []
+"""What else must end before the interpreter shuts down."""
 
 
 def leaked(resource: object, close: Action | None, *, warns: bool = True) -> None:
@@ -398,3 +395,5 @@ def _close_all() -> None:
         with contextlib.suppress(Exception):
             resource.close()
     background.finish(EXIT_TIMEOUT_SECONDS)  # the thread may be closing a store that was dropped just before
+    for action in after_stores_close:
+        action()

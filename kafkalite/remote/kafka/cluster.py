@@ -7,7 +7,6 @@ import threading
 import weakref
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, Final, TypeVar
 
 import confluent_kafka
@@ -41,6 +40,8 @@ _FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICA
 _clients: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 _connecting: Final[list[Deadline]] = []
 """The end of the newest client's `CONNECTING_SECONDS`, if there was a client."""
+_listing: Final[list[Any]] = []
+"""The admin clients in `list_topics`, which nothing can interrupt."""
 
 
 class ProducerClient(confluent_kafka.Producer):
@@ -54,21 +55,25 @@ class ConsumerClient(confluent_kafka.Consumer):
 
 @translated
 class AdminClient(confluent_kafka.admin.AdminClient):
-    """The library's admin client, which raises kafkalite's errors. Its futures do not: see `KafkaCluster.outcome`."""
+    """The library's admin client, which raises kafkalite's errors. Its futures do not: see `KafkaCluster.outcome`.
 
-    _is_finalizing, _keep = staticmethod(sys.is_finalizing), staticmethod(lifecycle.keeper())  # globals vanish at exit
+    The library completes pending requests in the client's own thread, and destroying the client waits for that thread.
+    So that must not happen in the thread itself, which aborts the process, or after `atexit`, when Python blocks it.
+    """
 
-    def __del__(self) -> None:
-        """Prevent the client's destruction where it would hang or abort the process.
+    def destroy(self) -> None:
+        """End the client's connections and threads, after the calls in progress. Pending requests fail."""
+        self.__exit__(None, None, None)
 
-        The library completes pending requests in the client's own thread, and destruction waits for that thread. At
-        exit, Python blocks the thread forever. Before that, the garbage collector may run in the thread itself.
-        """
-        if self._is_finalizing():
-            self._keep(self)
-        elif isinstance(threading.current_thread(), threading._DummyThread):  # noqa: SLF001  (not started by Python)
-            _clients.add(self)  # the collector has removed it
-            background.after(0, partial(self.__exit__, None, None, None))
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():  # the module's globals may be gone
+            return
+        _clients.add(self)  # the garbage collector has removed it, but a finalizer may revive it
+        if isinstance(threading.current_thread(), threading._DummyThread):  # noqa: SLF001  (a thread of the library)
+            background.after(0, self.destroy)
+
+
+_Attempt = tuple[AdminClient, Future[Any]]
 
 
 def _let_clients_connect() -> None:
@@ -85,9 +90,18 @@ def _leak_clients() -> None:
     """Keep the parent's clients alive in a forked child: deleting one would wait for threads that do not exist."""
     for client in list(_clients):
         lifecycle.keep_forever(client)
+    _clients.clear()
+
+
+def _destroy_admins() -> None:
+    """At exit, destroy the clients that tracebacks and cycles still hold, but do not wait for daemon threads."""
+    for client in list(_clients):
+        if isinstance(client, AdminClient) and client not in _listing:
+            client.destroy()
 
 
 lifecycle.at_fork(before=_let_clients_connect, in_child=_leak_clients)
+lifecycle.after_stores_close.append(_destroy_admins)
 
 
 def hosts_of(target: str) -> str:
@@ -176,8 +190,18 @@ class KafkaCluster:
 
     def connect(self) -> None:
         """Wait for the first response. Raises `KafkaTimeoutError` or `AuthenticationError`."""
+        attempts: list[_Attempt] = []
+        try:
+            self._connect(attempts)
+        except BaseException:
+            self.close()
+            for admin, _ in attempts:  # or they would keep trying for as long as the traceback exists
+                admin.destroy()
+            raise
+
+    def _connect(self, attempts: list[_Attempt]) -> None:
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
-        future = self._first_response(Deadline(seconds))
+        future = self._first_response(attempts, Deadline(seconds))
         if not future.done() or future.exception() is not None:
             if self._connection_error is None:  # if this process was paused, the reason may have arrived since
                 self.admin.poll(POLL_SECONDS)
@@ -191,13 +215,13 @@ class KafkaCluster:
         if len(found.nodes) > 1:
             self._bootstrap_from([host_and_port(node.host, node.port) for node in found.nodes])
 
-    def _first_response(self, deadline: Deadline) -> "Future[Any]":
+    def _first_response(self, attempts: list[_Attempt], deadline: Deadline) -> "Future[Any]":
         """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
 
         During a failover, a request may fail or wait for the old leader forever, so new clients try too. The first
         client keeps trying, in case the connection is only slow.
         """
-        attempts = [(self.admin, self.admin.describe_cluster(request_timeout=deadline.left()))]
+        attempts.append((self.admin, self.admin.describe_cluster(request_timeout=deadline.left())))
         retry = Deadline(FIRST_TRY_SECONDS)
         while not deadline.passed():
             for admin, future in attempts:
@@ -273,7 +297,11 @@ class KafkaCluster:
 
     def metadata(self, seconds: float = CALL_SECONDS) -> Any:
         """Return the brokers that are online, and all topics with their partitions."""
-        return self.admin.list_topics(timeout=seconds)
+        _listing.append(admin := self.admin)
+        try:
+            return admin.list_topics(timeout=seconds)
+        finally:
+            _listing.remove(admin)
 
     def node_ids(self) -> list[int]:
         """Return the ids of the brokers that are online. Any broker answers, without describing topics."""

@@ -55,27 +55,70 @@ def test_a_client_may_be_collected_in_its_own_thread(server: kafkalite.Server, s
         assert (done.stdout, done.returncode) == ("0 clients\n", 0), done.stderr
 
 
+STATE = """
+def state(client):
+    try:
+        client.poll(0)
+    except kafkalite.KafkaliteError:
+        return "destroyed"
+    return "running"
+"""
 REFUSED = """
 import gc, sys, kafkalite
 from kafkalite.remote.kafka.cluster import AdminClient
 
-gc.disable()
 login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "admin", "sasl.password": "wrong"}
-for is_last in False, True:
-    try:
-        kafkalite.connect(sys.argv[1], config=login)
-    except kafkalite.errors.AuthenticationError:
-        if is_last:
-            raise
-    print(sum(type(one) is AdminClient for one in gc.get_objects()), "clients")
+try:
+    kafkalite.connect(sys.argv[1], config=login | {"socket.connection.setup.timeout.ms": int(sys.argv[2])})
+except kafkalite.KafkaliteError as error:
+    print(type(error).__name__, *{state(one) for one in gc.get_objects() if type(one) is AdminClient})
+    raise
 """
 
 
-def test_a_refused_login_is_not_repeated_and_the_process_exits() -> None:
-    """The traceback keeps the last client until exit, where newer versions of Python would wait for it forever."""
+def test_a_failed_connect_stops_trying_and_the_process_exits(silent: str) -> None:
+    """After two seconds, a second client tries too."""
     with kafkalite.connect(":memory:") as store:
         store.admin.add_user("admin", "secret")
         with kafkalite.serve(store, port=0) as server:
-            done = run(REFUSED, f"kafka://{server.bootstrap}")
-    assert (done.stdout, done.returncode) == ("0 clients\n", 1), done.stderr
-    assert done.stderr.splitlines()[-1].startswith("kafkalite.errors.AuthenticationError: ")
+            cases = (server.bootstrap, "60000", "AuthenticationError"), (silent, "3500", "KafkaTimeoutError")
+            for address, milliseconds, error in cases:
+                done = run(STATE + REFUSED, f"kafka://{address}", milliseconds)
+                assert (done.stdout, done.returncode) == (f"{error} destroyed\n", 1), done.stderr
+
+
+EXITING = """
+import atexit, gc, sys, threading
+kept = []
+atexit.register(lambda: print(*map(state, kept)))  # it is called after kafkalite's function
+import kafkalite
+from kafkalite.remote.kafka.cluster import KafkaCluster
+
+def pending():
+    cluster = KafkaCluster("kafka://" + sys.argv[1], {})
+    cluster.admin.describe_cluster(request_timeout=3000)
+    return cluster
+
+class Reviving:
+    def __del__(self):
+        kept.append(self.client)
+
+kept.append(pending().admin)
+garbage = Reviving()
+garbage.cycle, garbage.client = garbage, pending().admin
+del garbage
+gc.collect()
+
+busy, is_listing = pending(), threading.Event()
+list_topics = busy.admin.list_topics
+busy.admin.list_topics = lambda timeout: is_listing.set() or list_topics(timeout=timeout)
+threading.Thread(target=busy.metadata, args=[3000], daemon=True).start()
+is_listing.wait()
+kept.append(busy.admin)
+"""
+
+
+def test_clients_are_destroyed_at_exit_unless_a_daemon_thread_waits_in_them(silent: str) -> None:
+    """Later, Python 3.13 would wait for them forever. If they kept running, TLS could crash while OpenSSL exits."""
+    done = run(STATE + EXITING, silent)
+    assert (done.stdout, done.returncode) == ("destroyed destroyed running\n", 0), done.stderr
