@@ -617,6 +617,20 @@ def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: Open
     assert uploader.error is None
 
 
+@pytest.mark.real_time
+def test_a_new_leader_may_lag_behind_the_backup_until_its_epoch_opens(site: Site, open_store: OpenStore) -> None:
+    """Its predecessor has uploaded commits that it has received, but not published yet."""
+    elected = open_store(site.store.backup(site.directory / "elected").path)
+    site.append(2)
+    site.uploader().sync()
+    engine, before = engine_of(elected), site.names("")
+    engine.set_replica(1, engine.positions().era + 1)
+    engine.committer.leadership = None  # it has taken over
+    with Uploader(elected, site.url) as uploader:
+        pass
+    assert (uploader.close(), uploader.refusal, site.names("")) == (True, "", before)
+
+
 def test_a_leader_reports_that_a_restored_store_took_its_url(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
     old = open_store(site.store.backup(site.directory / "old").path)
