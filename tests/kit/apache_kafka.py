@@ -22,7 +22,8 @@ LOG4J = "2.24.3"
 SHARE_GROUPS_KAFKA = "4.2.0"
 """The first version with which confluent-kafka's share consumer works."""
 VARIABLE = "KAFKALITE_KAFKA_JARS"
-START_SECONDS = 60.0
+START_SECONDS = 300.0
+"""On a busy machine, three brokers that start together need more than a minute."""
 STOP_SECONDS = 30.0
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 

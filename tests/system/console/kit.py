@@ -16,7 +16,7 @@ from typing import Any
 from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from playwright.sync_api import Browser, Locator, Page
+from playwright.sync_api import Browser, ConsoleMessage, Locator, Page
 
 import kafkalite
 from examples.flights.flights import COLUMN, read_flights
@@ -174,13 +174,23 @@ def console(target: Path | str, *options: str) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def page_of(browser: Browser, url: str, view: str = "light", refusals: Sequence[int] = ()) -> Iterator[Page]:
-    """A page that logs nothing and contacts no other host. A browser logs each status in `refusals` by itself."""
+def page_of(
+    browser: Browser, url: str, view: str = "light", refusals: Sequence[int] = (), racing: str | None = None
+) -> Iterator[Page]:
+    """A page that logs nothing and contacts no other host. A browser logs each status in `refusals` by itself.
+
+    `racing` names a periodic request that may be refused, because the test deletes what it asks for.
+    """
     context = browser.new_context(**VIEWS[view], permissions=["clipboard-read", "clipboard-write"])
     page = context.new_page()
     log: list[str] = []
     origin = url.partition("/?")[0]
-    page.on("console", lambda message: log.append(message.text))
+
+    def record(message: ConsoleMessage) -> None:
+        if not (racing and message.location["url"].endswith(f"/{racing}") and "status of 400" in message.text):
+            log.append(message.text)
+
+    page.on("console", record)
     page.on("pageerror", lambda error: log.append(str(error)))
     page.on("request", lambda request: origin in request.url or log.append(request.url))
     page.add_init_script(WATCH_CANVAS)

@@ -124,10 +124,10 @@ def test_another_page_cannot_write_and_gets_no_token(browser: Browser, tmp_path:
 
 
 @contextlib.contextmanager
-def bounded_page(browser: Browser, url: str) -> Iterator[Page]:
+def bounded_page(browser: Browser, url: str, racing: str | None = None) -> Iterator[Page]:
     """A page that stays responsive, because neither a response nor the document grows with the store."""
     sizes = []
-    with page_of(browser, url) as page:
+    with page_of(browser, url, racing=racing) as page:
         page.on("response", lambda one: sizes.append(int(one.headers.get("content-length", 0))))
         page.evaluate(
             """() => {
@@ -198,7 +198,7 @@ def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
         for number in range(100_000):
             store.topic(f"topic-{number:05}")
         store.topic("topic-77777").append(b"tea")
-    with console(path, "--write") as url, bounded_page(browser, url) as page:
+    with console(path, "--write") as url, bounded_page(browser, url, "topic") as page:
         page.get_by_text("Page 1 of 2,000").wait_for()
         click(page, "Records")
         expect(page.locator("td.name").first).to_have_text("topic-77777")

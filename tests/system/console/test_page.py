@@ -65,8 +65,8 @@ class Site:
     pictures: Path
 
     @contextlib.contextmanager
-    def open(self, fragment: str = "", refusals: Sequence[int] = ()) -> Iterator[Page]:
-        with page_of(self.browser, self.url + fragment, self.view, refusals) as page:
+    def open(self, fragment: str = "", refusals: Sequence[int] = (), racing: str | None = None) -> Iterator[Page]:
+        with page_of(self.browser, self.url + fragment, self.view, refusals, racing) as page:
             yield page
             self.check_layout(page)
 
@@ -292,7 +292,7 @@ def test_a_topic_is_deleted_after_its_name_is_typed(site: Site) -> None:
     store = site.store
     store.topic("taxis", partitions=5).append(b"N14228")
     store.admin.alter_offsets("ground-crew", {kafkalite.TopicPartition("taxis", 1): 0})
-    with site.open("#topics/taxis") as page:
+    with site.open("#topics/taxis", racing="topic") as page:
         expect(page.locator(".tabs a", has_text="Groups")).to_have_text("Groups1")
         click(page, "Delete topic")
         page.get_by_text("1 record in 5 partitions").wait_for()
@@ -345,7 +345,7 @@ def test_offsets_are_reset_after_a_preview(site: Site) -> None:
 
     before, since = committed(), 1_358_208_000_000  # January 15
     earlier = Counter(one.partition for one in site.store.topic("flights").read() if one.timestamp_ms < since)
-    with site.open(refusals=[400]) as page:
+    with site.open(refusals=[400], racing="group") as page:
         page.get_by_role("table").wait_for()
         page.keyboard.press("2")
         page.locator("canvas").wait_for()
