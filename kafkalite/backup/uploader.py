@@ -81,7 +81,7 @@ class Uploader:
         self._process = disk.process_id()
         self._error: Exception | None = None
         self._refusal = ""
-        self._role = False, -1
+        self._role: tuple[bool, int] | None = None
         """Whether the store followed at the last step, and its era."""
         self._failures = 0
         self._is_complete = False
@@ -185,7 +185,7 @@ class Uploader:
             if self._error is not None:
                 raise self._error
             try:
-                self._role = self._current_role()
+                self._role = _, era = self._current_role()
                 if self._engine.is_following:
                     self._refusal = ""
                     self._shipper.hand_over()
@@ -194,7 +194,7 @@ class Uploader:
             except FATAL as error:
                 if self._engine.replica.id and not isinstance(error, ClosedError):
                     self._shipper.forget_bucket()
-                    if isinstance(error, BackupConflictError) and self._role[1] < self._engine.replica.epoch:
+                    if isinstance(error, BackupConflictError) and era < self._engine.replica.epoch:
                         return True  # until its epoch opens, a new leader may not have published what was uploaded
                     self._refusal = f"its backup is refused: {error}"
                 else:

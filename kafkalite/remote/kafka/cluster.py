@@ -18,7 +18,7 @@ from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
 from kafkalite.log import Outage, rarely
 from kafkalite.remote.failure import client_code, code_of, failure, translated
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
 
@@ -65,12 +65,16 @@ class AdminClient(confluent_kafka.admin.AdminClient):
         """End the client's connections and threads, after the calls in progress. Pending requests fail."""
         self.__exit__(None, None, None)
 
-    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
-        if is_finalizing():  # the module's globals may be gone
-            return
-        _clients.add(self)  # the garbage collector has removed it, but a finalizer may revive it
-        if isinstance(threading.current_thread(), threading._DummyThread):  # noqa: SLF001  (a thread of the library)
-            background.after(0, self.destroy)
+    _is_finalizing = staticmethod(sys.is_finalizing)  # the module's globals may be gone by then
+
+    @property
+    def _may_be_in_own_thread(self) -> bool:
+        """Whether Python did not start the calling thread. `threading` represents it by a dummy object."""
+        return not self._is_finalizing() and threading.current_thread().name.startswith("Dummy-")
+
+    def __del__(self) -> None:
+        if self._may_be_in_own_thread:
+            lifecycle.leaked(self, self.destroy, warns=False)
 
 
 _Attempt = tuple[AdminClient, Future[Any]]

@@ -88,7 +88,7 @@ def test_a_failed_connect_stops_trying_and_the_process_exits(silent: str) -> Non
 
 
 EXITING = """
-import atexit, gc, sys, threading
+import atexit, sys, threading
 kept = []
 atexit.register(lambda: print(*map(state, kept)))  # it is called after kafkalite's function
 import kafkalite
@@ -99,16 +99,7 @@ def pending():
     cluster.admin.describe_cluster(request_timeout=3000)
     return cluster
 
-class Reviving:
-    def __del__(self):
-        kept.append(self.client)
-
 kept.append(pending().admin)
-garbage = Reviving()
-garbage.cycle, garbage.client = garbage, pending().admin
-del garbage
-gc.collect()
-
 busy, is_listing = pending(), threading.Event()
 list_topics = busy.admin.list_topics
 busy.admin.list_topics = lambda timeout: is_listing.set() or list_topics(timeout=timeout)
@@ -121,4 +112,4 @@ kept.append(busy.admin)
 def test_clients_are_destroyed_at_exit_unless_a_daemon_thread_waits_in_them(silent: str) -> None:
     """Later, Python 3.13 would wait for them forever. If they kept running, TLS could crash while OpenSSL exits."""
     done = run(STATE + EXITING, silent)
-    assert (done.stdout, done.returncode) == ("destroyed destroyed running\n", 0), done.stderr
+    assert (done.stdout, done.returncode) == ("destroyed running\n", 0), done.stderr
