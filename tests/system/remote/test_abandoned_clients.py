@@ -1,18 +1,12 @@
 """A failed or interrupted call leaves an admin client with a pending request. Destroying it must do no harm."""
 
 import socket
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 import kafkalite
-
-
-def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-c", program, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+from tests.kit import procs
 
 
 @pytest.fixture
@@ -51,8 +45,8 @@ print(sum(type(one) is AdminClient for one in gc.get_objects()), "clients")
 
 def test_a_client_may_be_collected_in_its_own_thread(server: kafkalite.Server, silent: str) -> None:
     for address, seconds in (server.bootstrap, "60"), (silent, "0.1"):
-        done = run(COLLECTING, address, seconds)
-        assert (done.stdout, done.returncode) == ("0 clients\n", 0), done.stderr
+        with procs.python(COLLECTING, address, seconds) as child:
+            assert child.succeed() == ["0 clients"]
 
 
 STATE = """
@@ -83,8 +77,8 @@ def test_a_failed_connect_stops_trying_and_the_process_exits(silent: str) -> Non
         with kafkalite.serve(store, port=0) as server:
             cases = (server.bootstrap, "60000", "AuthenticationError"), (silent, "3500", "KafkaTimeoutError")
             for address, milliseconds, error in cases:
-                done = run(STATE + REFUSED, f"kafka://{address}", milliseconds)
-                assert (done.stdout, done.returncode) == (f"{error} destroyed\n", 1), done.stderr
+                with procs.python(STATE + REFUSED, f"kafka://{address}", milliseconds) as child:
+                    assert (child.wait(), child.lines) == (1, [f"{error} destroyed"]), child.complaints
 
 
 EXITING = """
@@ -111,5 +105,5 @@ kept.append(busy.admin)
 
 def test_clients_are_destroyed_at_exit_unless_a_daemon_thread_waits_in_them(silent: str) -> None:
     """Later, Python 3.13 would wait for them forever. If they kept running, TLS could crash while OpenSSL exits."""
-    done = run(STATE + EXITING, silent)
-    assert (done.stdout, done.returncode) == ("destroyed running\n", 0), done.stderr
+    with procs.python(STATE + EXITING, silent) as child:
+        assert child.succeed() == ["destroyed running"]
