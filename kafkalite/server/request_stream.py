@@ -206,7 +206,8 @@ class RequestStream(asyncio.BufferedProtocol):
 
     async def close(self) -> None:
         """Return when the peer has received all responses, or has disconnected."""
-        self.transport.close()
+        if not self.transport.is_closing():  # after a second `close`, asyncio's TLS transport cannot be aborted
+            self.transport.close()
         if self.on_close is not None:
             self.on_close()
         while not self._is_lost:

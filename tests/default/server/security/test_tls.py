@@ -1,5 +1,7 @@
 """TLS: certificates and keys that the server takes, and why it refuses others."""
 
+import gc
+import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -8,8 +10,12 @@ from typing import Any
 import pytest
 import trustme
 
+import kafkalite
 from kafkalite.errors import ConfigError
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.server.security.tls import server_context
+from tests.kit.manual_clock import until
+from tests.kit.wire_client import SIZE, WireClient
 
 CA = trustme.CA()
 START = datetime(2000, 1, 1, tzinfo=UTC)
@@ -54,3 +60,26 @@ def test_files_that_do_not_fit_are_named(issue: Callable[..., Path], tmp_path: P
         server_context(tmp_path / "text.pem")
     with pytest.raises(FileNotFoundError, match=r"none\.pem"):
         server_context(mine, tmp_path / "none.pem")
+
+
+@pytest.mark.parametrize("ending", ["disconnect", "close_notify", "invalid request"])
+def test_a_connection_ends_without_an_error(
+    issue: Callable[..., Path], caplog: pytest.LogCaptureFixture, ending: str
+) -> None:
+    """asyncio's TLS transport is unusable after a second `close`. On Python 3.11.2, even `abort` raises."""
+    context = ssl.create_default_context()
+    CA.configure_trust(context)
+    with kafkalite.connect(":memory:") as store, kafkalite.serve(store, port=0, tls_cert=issue("both.pem")) as server:
+        with WireClient(server.host, server.port) as client:
+            client.socket = secure = context.wrap_socket(client.socket, server_hostname="localhost")
+            client.call(METADATA, MetadataRequest(topics=None))
+            (stream,) = server._listener._streams.values()
+            if ending == "close_notify":
+                client.socket = secure.unwrap()
+            elif ending == "invalid request":
+                secure.sendall(SIZE.pack(8) + b"\x7f" * 8)
+                until(lambda: stream.is_ended)
+        until(lambda: not server._listener._streams)
+        assert stream.transport.get_extra_info("sslcontext") is not None
+    gc.collect()  # asyncio reports the error of a task when it is collected
+    assert [record.getMessage() for record in caplog.records if record.name == "asyncio"] == []
