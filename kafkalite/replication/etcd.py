@@ -104,6 +104,12 @@ class Etcd:
                 return answer
         raise EtcdUnavailableError(f"etcd did not answer: {reason}")
 
+    def move(self, urls: Sequence[str]) -> None:
+        """Reach the same etcd at these URLs from now on."""
+        if (parsed := list(map(parse_url, urls))) != self._urls:
+            self.close()
+            self._urls = parsed
+
     def close(self) -> None:
         """Close all connections."""
         while self._connections:

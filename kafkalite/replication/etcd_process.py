@@ -19,7 +19,7 @@ from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.log import ERROR, Outage
-from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
+from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
 from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.record import RECORD, LeadershipRecord
 from kafkalite.replication.secret import Secret
@@ -208,10 +208,23 @@ class EtcdProcess:
                     os.kill(pid, signal.SIGTERM)
 
 
+class _OwnEtcd(Etcd):
+    def __init__(self, members: Sequence[ClusterMember]) -> None:
+        secret = members[0].secret
+        super().__init__([one.etcd_client for one in members], None if secret is None else secret.connecting)
+        self._members = {one.name: one for one in members}
+
+    def get(self, *names: str) -> list[VersionedValue]:
+        found = super().get(*names)
+        if RECORD in names and (value := found[names.index(RECORD)].value):
+            current = LeadershipRecord(**value).with_current_addresses(self._members)
+            self.move([one.etcd_client for one in current.values()])
+        return found
+
+
 def own_etcd(members: Sequence[ClusterMember]) -> Etcd:
-    """Return a client for the etcd that these hosts run."""
-    secret = members[0].secret
-    return Etcd([one.etcd_client for one in members], None if secret is None else secret.connecting)
+    """Return a client for the etcd that these hosts run. It learns their new addresses when it reads the record."""
+    return _OwnEtcd(members)
 
 
 def _check_is_protected(listening: ClusterMember, members: Mapping[str, ClusterMember]) -> None:

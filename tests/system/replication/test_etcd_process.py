@@ -17,6 +17,7 @@ from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.host import NEW_HOST, Host
 from kafkalite.replication.member import ClusterMember, parse_peers
+from kafkalite.replication.record import RECORD, LeadershipRecord
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import peer_problems, request_status
 from tests.kit.cluster import free_ports
@@ -47,6 +48,27 @@ def is_member(member: ClusterMember) -> bool:
     finally:
         etcd.close()
     return True
+
+
+@needs_etcd
+def test_a_host_reaches_etcd_at_the_new_addresses_of_replaced_hosts(
+    members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
+) -> None:
+    """Otherwise it depends on its own member. Once that is removed, it cannot learn that it was replaced too."""
+    until(lambda: all(map(is_member, members.values())))
+    moved = {name: [members[name].host, members[name].port] for name in "bc"}
+    record = LeadershipRecord(1, "b:1", ["b:1", "c:1"], "term", "store", moved=moved).to_write()
+    first_peers = [members["a"], *(members[name]._replace(port=free_ports()) for name in moved)]
+
+    def reads_record() -> bool:
+        with contextlib.suppress(EtcdUnavailableError):
+            return etcd.replace(RECORD, etcd.get(RECORD)[0], record)[0] and etcd.get(RECORD)[0].value == record
+        return False
+
+    with contextlib.closing(own_etcd(first_peers)) as etcd:
+        until(reads_record)
+        running["a"].close()
+        until(reads_record)
 
 
 @needs_etcd
