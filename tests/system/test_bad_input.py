@@ -1,7 +1,7 @@
 """System tests that extend `tests/default/test_bad_input.py`."""
 
+import contextlib
 import os
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -27,8 +27,9 @@ def test_closed_store_holds_no_files(tmp_path: Path) -> None:
         store.topic("t").append(b"v")
         assert store.check().ok
     assert str(tmp_path) not in Path("/proc/self/maps").read_text()
-    open_files = subprocess.run(["ls", "-l", f"/proc/{os.getpid()}/fd"], capture_output=True, text=True, check=True)
-    assert str(tmp_path) not in open_files.stdout
+    for link in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # closed since it was listed
+            assert str(tmp_path) not in str(link.readlink())
 
 
 AS_NOBODY = """
