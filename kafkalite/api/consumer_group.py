@@ -36,6 +36,7 @@ from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, Membe
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.offsets import check_offsets, check_partition
+from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
@@ -421,7 +422,7 @@ class ConsumerGroup(Generic[K, V]):
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
         letter = dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)
-        commit = LetterCommit([letter])
+        commit = LetterCommit([letter], priority=Priority.COPYING)
         commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
         try:
             self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)

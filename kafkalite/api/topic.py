@@ -22,7 +22,7 @@ from kafkalite.api.writing.delays import cancellation, due_time, scheduled_recor
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, KeyRange, Reader, Source
 from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.config import ConfigMapping, TopicSettings
@@ -455,7 +455,7 @@ class Topic(Generic[K, V]):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.check_writable()
-        commit = Commit()
+        commit = Commit(priority=Priority.FREEING)
         commit.cancellations = (cancellation(self._state, schedule_id, self._handle.writer),)
         self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         if commit.error is not None and not isinstance(commit.error, NotScheduledError):

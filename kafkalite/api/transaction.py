@@ -30,7 +30,7 @@ from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
 from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_size, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
-from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
 from kafkalite.common.scheduled import SUFFIX, new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
@@ -740,8 +740,9 @@ class Transaction:
             for view in self._views.values():
                 commit.expectations = [*commit.expectations, *view.expectations()]
             commit.cancellations = self._cancellations
-            has_offsets = commit.member_offsets or commit.group_offsets
-            if commit.appends or commit.expectations or commit.cancellations or has_offsets or self._has_id:
+            has_state = commit.member_offsets or commit.group_offsets or self._has_id
+            commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
+            if commit.appends or commit.expectations or commit.cancellations or has_state:
                 self._writer.commit_transaction(commit, seconds)
         except BaseException as failure:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:

@@ -1,6 +1,7 @@
 """An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it."""
 
 from collections.abc import Callable, Sequence
+from enum import IntEnum
 from typing import Any, ClassVar, Final, NamedTuple
 
 from kafkalite.common.topic_state import TopicState
@@ -13,6 +14,26 @@ FIRST_RECEIPT_ID: Final = 7 << 60
 
 NO_RECORD: Final = -1
 """In place of an offset: the key has no record, or its last record is a tombstone."""
+
+
+class Priority(IntEnum):
+    """How much of a full store's reserve an operation may use: see `storage.space_rules`."""
+
+    APPEND = 0
+    """New records."""
+    COPYING = 1
+    """Copies of records that the store has, which free nothing: dead letters, and a repartition."""
+    BOOKKEEPING = 2
+    """What consumers and compaction write, and new topics."""
+    DRAINING = 3
+    """What also removes state, such as the delivery of scheduled records."""
+    FREEING = 4
+    """Deletions, changes of settings and rights, and what empties a segment."""
+
+    @classmethod
+    def of_transaction(cls, *, has_records: object, has_state: object) -> "Priority":
+        """Return the priority of a user's commit. Without records, offsets or a transactional id, it only cancels."""
+        return cls.APPEND if has_records else cls.BOOKKEEPING if has_state else cls.FREEING
 
 
 class Append(NamedTuple):
@@ -39,15 +60,21 @@ class Cancellation(NamedTuple):
 class Operation:
     """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
 
-    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets")
+    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets", "priority")
 
     is_local_producer: ClassVar[bool] = False
     """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
     is_limited: ClassVar[bool] = True
     """Whether `max_commit_bytes` applies."""
 
-    def __init__(self, appends: Sequence[Append] = (), decide: Callable[[Any], Sequence[Append]] | None = None) -> None:
+    def __init__(
+        self,
+        appends: Sequence[Append] = (),
+        decide: Callable[[Any], Sequence[Append]] | None = None,
+        priority: Priority = Priority.APPEND,
+    ) -> None:
         self.appends = appends
+        self.priority = priority
         self.decide = decide
         """Computes `appends` from a `WritableSnapshot`, under the write lock. Only a local store sets it."""
         self.offsets: Sequence[int] = ()

@@ -325,7 +325,7 @@ class ReplicationNode:
         if message.kind in (PING, BLOCKED) and message.position:
             self._follower.publish(message.published)  # the index decides which segment is next
             try:
-                self.engine.reserve(message.position)
+                self.engine.allocator.prepare_for_leader(message.position)
             except StoreFullError:
                 self.watchdog.refused_bytes = message.position
                 return FULL

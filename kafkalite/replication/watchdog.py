@@ -13,11 +13,11 @@ It also notices a purge in the journal, and has the cleaner do this replica's pa
 import threading
 from typing import Final
 
+from kafkalite.common.operation import Priority
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
 from kafkalite.storage.cleaner import purge
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.space import Priority
 from kafkalite.system import clock
 
 CHECK_SECONDS: Final = 1.0

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kafkalite import config
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
@@ -60,7 +60,7 @@ def alter_topic(
             )
         return _changed(snapshot, engine, topic, added, settings)
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
     engine.current(topic)
     if partitions is not None:
         engine.wakeup.notify(topic.log_ids[:1])  # readers of the whole topic wait for this log
@@ -98,7 +98,7 @@ def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
         return [*_appends((("topic", name), None)), *(also(snapshot) if also else ())]
 
     log_ids = engine.topic(name).log_ids
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
     engine.wakeup.notify(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
 
 
@@ -115,7 +115,7 @@ def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
         )
     if settings.get("durability") == "commit":
         engine.flush()
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
     if settings.get("durability") == "commit":
         engine.flush()
 

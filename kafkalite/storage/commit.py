@@ -33,12 +33,11 @@ from typing import Any, Final, NamedTuple
 import lmdb
 
 from kafkalite import config
-from kafkalite.common.operation import Append, Operation
+from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
-from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import CONTROL, SealedBatch
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
+from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import append_rules, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
@@ -50,7 +49,6 @@ from kafkalite.storage.journal.segment import BYTE_MASK
 from kafkalite.storage.preconditions import conflict
 from kafkalite.storage.replica.leadership import Leadership
 from kafkalite.storage.snapshot import Change, WritableSnapshot
-from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
@@ -91,17 +89,16 @@ class InternalWrite(Operation):
 
 class Relocation(InternalWrite):
     """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
-    replace. With `frees`, the cleaner knows that there is room for all batches of their segment.
+    replace. Their priority is FREEING only if there is room to empty their whole segment.
 
     `also` returns appends for the same commit, under WRITE. It may still change the list of copies.
     """
 
-    __slots__ = ("copies", "frees")
+    __slots__ = ("copies",)
 
-    def __init__(self, copies: Sequence[Copy], *, frees: bool = False, also: Decide = lambda _: ()) -> None:
-        super().__init__(decide=lambda now: [*also(now), *[Append(copy.log_id, copy.batch) for copy in copies]])
+    def __init__(self, copies: Sequence[Copy], priority: Priority, also: Decide = lambda _: ()) -> None:
+        super().__init__((), lambda now: [*also(now), *[Append(one.log_id, one.batch) for one in copies]], priority)
         self.copies = copies
-        self.frees = frees
 
 
 class Rewrite(InternalWrite):
@@ -110,7 +107,7 @@ class Rewrite(InternalWrite):
     __slots__ = ("rolls",)
 
     def __init__(self, decide: Decide, *, rolls: bool = False) -> None:
-        super().__init__(decide=decide)
+        super().__init__(decide=decide, priority=Priority.FREEING)
         self.rolls = rolls
 
 
@@ -121,7 +118,6 @@ class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare
         super().__init__(needed)
         self.needed = needed
         self.operation = operation
-        self.priority = _priority(operation)
 
 
 class Trim(Operation):
@@ -134,23 +130,6 @@ class Barrier(Operation):
     """An empty operation, which is done only after all that were queued before it."""
 
     __slots__ = ()
-
-
-def _priority(operation: Operation) -> Priority:
-    """Return which space an operation may use."""
-    is_freeing = isinstance(operation, Rewrite) or (isinstance(operation, Relocation) and operation.frees)
-    others = [one for one in operation.appends if one.log_id != CATALOG_LOG]
-    if is_freeing or not others:
-        return Priority.FREEING
-    has_records = any(
-        one.schedule_ids or (one.log_id >= FIRST_USER_LOG and not one.batch.fields[1] & CONTROL) for one in others
-    )
-    if has_records and operation.is_limited:
-        return Priority.APPEND
-    values = [opened(one.batch)[1].values if one.log_id < FIRST_USER_LOG else (b"",) for one in others]
-    if all(set(some) == {None} for some in values):
-        return Priority.FREEING
-    return Priority.DRAINING if any(None in some for some in values) else Priority.BOOKKEEPING
 
 
 class _Group:
@@ -424,11 +403,13 @@ class Committer:
                 if operation.decide is not None:
                     snapshot = WritableSnapshot(transaction, self._index.visible_positions(transaction), group.changes)
                     operation.appends = operation.decide(snapshot)
+                    if snapshot.priority is not None:
+                        operation.priority = snapshot.priority
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                     elif isinstance(operation, Rewrite) and operation.rolls:
                         self._roll(group, segment.UNIT, operation)
-                if self._is_full[0] and _priority(operation) < self._is_full[0]:
+                if self._is_full[0] and operation.appends and operation.priority < self._is_full[0]:
                     if count:
                         return count
                     raise NeedsSpace(0, operation)
@@ -467,7 +448,7 @@ class Committer:
             raise NeedsSpace(needed, operation)
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.reserve([size, segment.least_size(needed)] if _priority(operation) else [size])
+            size = self.leadership.reserve([size, segment.least_size(needed)] if operation.priority else [size])
         try:
             end, chain = frame.encode_end(group.durable, group.chain, group.tail)
             self._journal.write(group.tail, [end], len(end))

@@ -13,6 +13,7 @@ import weakref
 from functools import partial
 from typing import Final
 
+from kafkalite.common.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.log import Outage
 from kafkalite.storage import delayed
@@ -103,7 +104,7 @@ class DelayTimer:
         # The latest come first, so that a backlog in some topics does not hold up the others.
         if chosen := engine.read(delayed.due_queues, now_ms, MAX_QUEUES_PER_STEP):
             deliver = partial(delayed.deliver, journal=engine.journal, now_ms=now_ms)
-            operations = [InternalWrite(decide=partial(deliver, queue=one)) for one in chosen]
+            operations = [InternalWrite((), partial(deliver, queue=one), Priority.DRAINING) for one in chosen]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:
                 if operation.error is not None:

@@ -1,7 +1,7 @@
 """The engine: one open store in one process, shared by all its handles.
 
-It passes commits to `commit` and `flush`, hands out snapshots, and prepares the next segment and checkpoints in the
-background. The cleaner and the delay timer attach to it through `Hooks`.
+It passes commits to `commit` and `flush`, hands out snapshots, and takes checkpoints in the background. `allocator`
+prepares segments and makes room. The cleaner and the delay timer attach to it through `Hooks`.
 
 Any number of threads may call `commit` at once; readers take snapshots. A forked child inherits the parent's engine. At
 its next use the child closes what it inherited, without unlocking anything, and opens the store again.
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple
 import lmdb
 
 from kafkalite import config
-from kafkalite.common.operation import Append, Operation
+from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
 from kafkalite.errors import (
     ClosedError,
@@ -37,17 +37,17 @@ from kafkalite.errors import (
 )
 from kafkalite.log import Outage, rarely
 from kafkalite.storage import catalog, opening, space
+from kafkalite.storage.allocator import Allocator
 from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace, Trim
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.index import checkpoint, index, index_map
+from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, superblock
-from kafkalite.storage.journal.frame import HEADER_SIZE as FRAME_HEADER_SIZE
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.replica.leadership import NotLeader
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.storage.space import Priority, Space
+from kafkalite.storage.space import Space
 from kafkalite.system import background, disk, greenlets, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FIRST_BYTE, SERVER, is_free_within
@@ -61,7 +61,6 @@ Args = TypeVarTuple("Args")
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
-MIN_UNUSED_INDEX_BYTES: Final = 512 * config.KIB
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
@@ -80,10 +79,6 @@ class Hooks:
     def __init__(self) -> None:
         self.on_reopen: Callable[[], object] = bool
         """A forked child has opened the store again."""
-        self.on_new_segment: Callable[[], object] = bool
-        """The next segment has been prepared, or there is no room for it."""
-        self.on_full: Callable[[bool, float], object] = lambda *_: None
-        """An append needs room: clean in this thread, thoroughly or not, after waiting at most this many seconds."""
         self.on_delayed_change: Callable[[], object] = bool
         """A process has scheduled a record before all others of its topic. It must take no lock."""
         self.before_close: Callable[[], object] = bool
@@ -102,6 +97,7 @@ class Engine:
         """States that were looked up at the catalog version `_recent_epoch`."""
         self._recent_epoch = -1
         self.hooks = Hooks()
+        self.allocator = Allocator(self)
         self._attach(opened)
 
     def _attach(self, opened: opening.Opened) -> None:
@@ -116,7 +112,7 @@ class Engine:
         self._flushed_end = 0
         self._publish_is_due = False
         self._flush_guard = Outage(f"flushing {self.place.path}")
-        self._prepare_is_due = False
+        self.allocator.is_preparing = False
         self._needs_flush = False
         self._armed = opened.page.armed
         self._schedule_changes = opened.page.schedule_changes
@@ -143,11 +139,18 @@ class Engine:
         """Commit batches together; see `commit`."""
         return self.commit(Operation(appends), timeout)
 
-    def decide(self, decide: Decide, timeout: float | None = DEFAULT_TIMEOUT, *, waits: bool = True) -> Operation:
+    def decide(
+        self,
+        decide: Decide,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        *,
+        waits: bool = True,
+        priority: Priority = Priority.BOOKKEEPING,
+    ) -> Operation:
         """Commit what `decide` returns. It is called under WRITE with a current snapshot, perhaps more than once. If
-        it raises, nothing is written.
+        it raises, nothing is written. The default priority is for the internal logs only.
         """
-        return self.commit(Operation(decide=decide), timeout, waits=waits)
+        return self.commit(Operation((), decide, priority), timeout, waits=waits)
 
     def commit(self, operation: Operation, timeout: float | None = DEFAULT_TIMEOUT, *, waits: bool = True) -> Operation:
         """Make one atomic commit, as `commit_all`; also raises the operation's own error."""
@@ -197,7 +200,7 @@ class Engine:
                 self._publish_later(max(one.end for one in operations))
             raise
         if committer.wants_segment:
-            self.prepare_later()
+            self.allocator.prepare_later()
         if committer.wants_checkpoint:
             self.checkpoint_later()
         armed = self._armed
@@ -234,7 +237,7 @@ class Engine:
         has_retried = False
         while True:
             if isinstance(error, NeedsSpace):
-                self._make_room(error.needed, error.priority, deadline)
+                self.allocator.make_room(error.needed, error.operation.priority, deadline)
             elif has_retried or not self._retry_failed_flush(deadline):
                 raise error
             else:
@@ -286,7 +289,7 @@ class Engine:
     def _publish_later(self, end: int) -> None:
         """Make sure that position `end` is published soon. Its writer may have given up on the flush, or died."""
         if not self._publish_is_due and self._is_ready and self.committer.leadership is None:
-            background.after(RETRY_SECONDS, self._task(partial(Engine._publish_now, end=end)))
+            self.later(RETRY_SECONDS, partial(Engine._publish_now, end=end))
             self._publish_is_due = True
 
     def _publish_now(self, end: int) -> None:
@@ -300,7 +303,7 @@ class Engine:
     def _flush_later(self) -> None:
         self._flush_is_due = True
         try:
-            background.after(self.committer.settings["flush_interval_ms"] / 1000, self._task(Engine._flush_now))
+            self.later(self.committer.settings["flush_interval_ms"] / 1000, Engine._flush_now)
         except BaseException:  # Ctrl-C: perhaps there is no task
             self._flush_is_due = False
             raise
@@ -311,6 +314,10 @@ class Engine:
             self.flush()
         if self._needs_flush and self.is_open and not self._flush_is_due:
             self._flush_later()
+
+    def later(self, seconds: float, task: Callable[["Engine"], None]) -> None:
+        """Call `task` with this engine in the background thread, unless it is closed by then."""
+        background.after(seconds, self._task(task))
 
     def _task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
         """Return a method as a task, which does nothing once the engine is closed or deleted."""
@@ -351,16 +358,6 @@ class Engine:
         """Refuse appends from now on: another process leads the replicated store, or none does."""
         self.committer.leadership = NotLeader(self.place.path, self._opened.run)
 
-    def reserve(self, size: int) -> None:
-        """Prepare the next segment with at least this size, for a leader. Raises `StoreFullError`."""
-        needed, deadline = size - segment.HEADER_SIZE - FRAME_HEADER_SIZE, Deadline(DEFAULT_TIMEOUT)
-        try:
-            self._make_room(needed, Priority.APPEND, deadline, patience=0)
-        except StoreFullError:
-            if size > segment.FIRST_SIZE:  # an election or a deletion asks for no more
-                raise
-            self._prepare(needed, deadline, Priority.FREEING)
-
     def last_transaction(self) -> int:
         """Return the number of the index's last write transaction, in any process."""
         with self.reading, self.snapshot() as transaction:
@@ -371,7 +368,7 @@ class Engine:
 
         Without `writes`, only take the locks, and prepare the next segment if it is missing.
         """
-        self._prepare(0, Deadline(timeout))
+        self.allocator.prepare(0, Deadline(timeout))
         if not writes:
             return
         self.locks.write.holding(timeout, self.index.write, self._write_unchanged)
@@ -389,43 +386,14 @@ class Engine:
             index.write_positions(transaction, now)
         disk.step("index commit")
 
-    # Segments
-
-    def prepare_later(self) -> None:
-        """Have the background thread prepare the next segment."""
-        if not self._prepare_is_due:
-            self._prepare_is_due = True
-            try:
-                background.after(0, self._task(Engine._prepare_now))
-            except BaseException:  # as in `_flush_later`
-                self._prepare_is_due = False
-                raise
-
-    def _prepare_now(self) -> None:
-        """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
-        try:
-            self._prepare(0, Deadline(DEFAULT_TIMEOUT))
-            self._check_checkpoint()
-        except Exception as error:
-            background.after(RETRY_SECONDS, self._task(Engine._finish_prepare))
-            if isinstance(error, StoreFullError):
-                self.hooks.on_new_segment()
-            if not isinstance(error, (KafkaliteError, OSError)):
-                raise
-            if not isinstance(error, ClosedError):
-                rarely.info("%s has no spare segment: %s", self.place.path, error)
-        else:
-            self._finish_prepare()
-
-    def _finish_prepare(self) -> None:
-        self._prepare_is_due = False
+    # Copies of the index
 
     def checkpoint_later(self, *, renews: bool = False) -> None:
         """Have a checkpoint taken in the background, if one is due; if it `renews`, also if there is an old one."""
         self.committer.wants_checkpoint = False
-        background.after(0, self._task(partial(Engine._check_checkpoint, renews=renews)))
+        self.later(0, partial(Engine.check_checkpoint, renews=renews))
 
-    def _check_checkpoint(self, *, renews: bool = False) -> None:
+    def check_checkpoint(self, *, renews: bool = False) -> None:
         with contextlib.suppress(KafkaliteError, OSError):
             is_wanted = self.settings()["durability"] != "none" and is_free_within(self._taking_checkpoint, 0)
             place = self.current_location()
@@ -456,77 +424,14 @@ class Engine:
         finally:
             self.space.end_claim(space.CHECKPOINT)
 
-    def _make_room(
-        self, needed: int, priority: Priority, deadline: Deadline, patience: float = DEFAULT_TIMEOUT
-    ) -> None:
-        """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
-
-        Before an operation is refused or uses the reserve, all that can free space is tried, the cheapest first.
-        `patience` limits the seconds to wait for a cleaning in progress. Raises `StoreFullError`.
-        """
-
-        def attempt(priority: Priority) -> None:
-            if needed:
-                self._prepare(needed, deadline, priority)
-            else:
-                self.locks.spare.holding(deadline.timeout(), self._admit, priority, deadline)
-
-        def clean(is_thorough: bool) -> None:
-            self.hooks.on_full(is_thorough, min(deadline.left(), RETRY_SECONDS if priority else patience))
-
-        remedies: list[Callable[[], None]] = [partial(clean, False), self._drop_large_spare, self._shrink_index]
-        remedies += partial(clean, True), self._shrink_index
-        number = segment.number_of(self.positions().tail)
-        for remedy in remedies if priority is not Priority.FREEING else ():
-            try:
-                return attempt(Priority.APPEND)
-            except StoreFullError as full:
-                disk.release_files(full)
-            with contextlib.suppress(StoreFullError, StoreBusyError):
-                remedy()
-            if segment.number_of(self.positions().tail) != number and not deadline.passed():
-                return None  # the new segment may have room
-        return attempt(priority)
-
-    def restore_reserve(self) -> None:
-        """At opening: take back what a rebuild has used, if possible. Its index may be larger than the old one."""
-        if not self.is_read_only and self._opened.page.is_full[0]:
-            with contextlib.suppress(StoreFullError, StoreBusyError):
-                if self.space.room(Priority.APPEND) < 0:
-                    self._shrink_index()
-                self.locks.spare.holding(LEFTOVERS_TIMEOUT, self._admit, Priority.APPEND, Deadline(LEFTOVERS_TIMEOUT))
-
-    def _admit(self, priority: Priority, deadline: Deadline) -> None:
-        self.check_open()
-        self.space.end_claim(space.SEGMENT)  # of a process that was killed
-        self.locks.write.holding(deadline.timeout(), self.space.admit, priority)
-
-    def _drop_large_spare(self) -> None:
-        """Remove a prepared segment that was sized for more room than there is now."""
-
-        def drop() -> None:
-            now = self.index.positions()
-            number, write = segment.number_of(now.tail) + 1, self.locks.write
-            if now.spare_size > self.space.segment_limit() and write.holding(
-                DEFAULT_TIMEOUT, self.announce_spare, number, 0
-            ):
-                self.journal.remove([number])
-
-        if not self.is_following:  # a follower may have begun it already
-            self.locks.spare.holding(DEFAULT_TIMEOUT, drop)
-
-    def _shrink_index(self) -> None:
-        """Give back the space that the index needed in the past: LMDB never shrinks its file."""
-        unused, length = self.index.unused_bytes(), self.index.map.length()
-        gain = min(unused, length - index_map.MIN_SIZE)
-        is_worthwhile = gain >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if self.space.is_over() else 3))
-        if is_worthwhile and length - unused < self.space.room(Priority.FREEING):
-            with _registry():  # neither a fork nor the last close comes in between
-                self.check_open()
+    def compact_index(self) -> None:
+        """Replace the index by a compact copy, unless another process has the store open."""
+        with _registry():  # neither a fork nor the last close comes in between
+            self.check_open()
+            if self.users:  # otherwise this is a repartition, which holds RECOVER
                 self._opened = self.locks.recover.holding(
                     DEFAULT_TIMEOUT, opening.shrink_index, self.current_location(), self._opened, self._room_for_copy
                 )
-            self.locks.write.holding(DEFAULT_TIMEOUT, self.space.refill)
 
     @contextlib.contextmanager
     def _room_for_copy(self) -> Iterator[None]:
@@ -534,66 +439,6 @@ class Engine:
         with self._pause_writers():
             self.space.release(self.index.map.length() - self.index.unused_bytes())
             yield
-
-    def _prepare(self, needed: int, deadline: Deadline, priority: Priority = Priority.APPEND) -> None:
-        """Make sure that the next segment is prepared, with room for `needed` bytes; raises `StoreFullError`."""
-        self.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, priority)
-        self.committer.wants_segment = False
-
-    def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> None:
-        self.check_open()  # the engine may have been closed before the lock was free
-        write = self.locks.write
-        # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
-        positions = write.holding(deadline.timeout(), self.index.positions)
-        if positions.spare_size >= segment.HEADER_SIZE + needed + FRAME_HEADER_SIZE:
-            return
-        number = segment.number_of(positions.tail) + 1
-        if not write.holding(deadline.timeout(), self.announce_spare, number, 0):  # no roll while it is overwritten
-            return
-        least = segment.least_size(needed + FRAME_HEADER_SIZE)
-        most = least if self.is_following and needed else 2 * positions.segment_size  # the leader chooses the size
-        try:
-            size = self.prepare_segment(number, least, most, priority)
-        except StoreFullError as full:  # perhaps by a quota, or the maximum size of a file
-            disk.release_files(full)
-            size = self.prepare_segment(number, least, least, priority)
-        write.holding(deadline.timeout(), self.announce_spare, number, size)
-        self.hooks.on_new_segment()
-
-    def prepare_smallest(self) -> None:
-        """Replace the prepared segment by one of the minimum size, for a roll that no lack of room has caused."""
-
-        def replace() -> None:
-            number, write = segment.number_of(self.positions().tail) + 1, self.locks.write
-            if write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, 0):
-                size = self.prepare_segment(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING)
-                write.holding(DEFAULT_TIMEOUT, self.announce_spare, number, size)
-
-        self.locks.spare.holding(DEFAULT_TIMEOUT, replace)
-
-    def prepare_segment(self, number: int, least: int, most: int, priority: Priority) -> int:
-        """Under SPARE: prepare a segment, as large as there is room for; return its size. Raises `StoreFullError`."""
-        self.journal.remove([number])
-        size = self.locks.write.holding(DEFAULT_TIMEOUT, self.space.claim_segment, least, most, priority)
-        try:
-            self.journal.segments.prepare(
-                number, size, zeros=self.is_following or self.settings()["durability"] != "none"
-            )
-        finally:
-            self.space.end_claim(space.SEGMENT)
-        return size
-
-    def announce_spare(self, number: int, size: int) -> bool:
-        """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
-
-        def announce(transaction: lmdb.Transaction) -> bool:
-            now = index.read_positions(transaction)
-            is_next = segment.number_of(now.tail) + 1 == number
-            if is_next and now.spare_size != size:
-                index.write_positions(transaction, now._replace(spare_size=size))
-            return is_next
-
-        return self.index.write(announce)
 
     # Reading
 
@@ -831,7 +676,8 @@ def open_engine(
         engine.users += 1
     try:
         engine.flush_leftovers()
-        engine.restore_reserve()
+        if not engine.is_read_only and engine.wakeup.page.is_full[0]:
+            engine.allocator.restore_reserve()
         _compare_settings(engine, wanted)
     except BaseException:
         engine.close()

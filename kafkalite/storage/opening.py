@@ -28,6 +28,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
+from kafkalite.common.operation import Priority
 from kafkalite.config import MIB
 from kafkalite.errors import (
     CorruptRecordError,
@@ -178,7 +179,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
         space.release_for_opening(place, needs_rebuild=not is_known)
         page = _new_page(place, is_same_boot=is_known and found.state is not SuperblockState.SEALED)
         locks.attach(page)
-        page.is_full[0] = space.Priority.FREEING if space.is_reserve_in_use(place) else 0
+        page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else 0
         page.claims[space.SEGMENT] = page.claims[space.CHECKPOINT] = 0
         opened = _reopen(place, fd, found if is_known else _rebuild(place, fd, found))
         environment = Index(place.index)

@@ -11,6 +11,7 @@ from operator import methodcaller
 
 import lmdb
 
+from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.index import index, key_index, ledger, secondary
@@ -211,12 +212,14 @@ class WritableSnapshot(Snapshot):
     What is set stays even if the operation is refused afterward, so set it last.
     """
 
-    __slots__ = ("_changes",)
+    __slots__ = ("_changes", "priority")
 
     def __init__(self, transaction: lmdb.Transaction, positions: Positions, changes: list[Change]) -> None:
         self.lmdb_transaction = transaction
         self.positions = positions
         self._changes = changes
+        self.priority: Priority | None = None
+        """Replaces the operation's priority, if that depends on what it decides to write."""
 
     def write(self, change: Change) -> None:
         """For `storage` only: write rows now, and again if the transaction has to be repeated."""

@@ -4,55 +4,32 @@ Three things grow, and each asks here first, under WRITE: the journal by a segme
 the checkpoint. Segments and checkpoints are written after WRITE is released, so they record a *claim* in the shared
 page. Without a bound, the index grows without asking, until a write fails.
 
-Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So ordinary appends
-leave a *reserve*. A part of it is a file, which other programs cannot fill; it is truncated to release that space.
-While the reserve is in use, `SharedPage.is_full` refuses operations of a lower `Priority`, so that they do not consume
-what was released. The first of those that finds room again restores the reserve.
-
-Scheduled records, offsets and retries must be written once more before their space is free: they are delivered,
-rewritten or deleted. So twice the size of this *state* stays unused, except by the operations that do that.
+Ordinary appends leave a *reserve* for the operations that free space (`space_rules`). A part of it is a file, which
+other programs cannot fill; it is truncated to release that space. While the reserve is in use, `SharedPage.is_full`
+refuses operations of a lower `Priority`, so that they do not consume what was released. The first of those that finds
+room again restores the reserve.
 """
 
 import contextlib
 from collections.abc import Callable, Mapping
-from enum import IntEnum
-from typing import Any, Final
+from typing import Any
 
-from kafkalite.config import INT64_MAX, KIB, MIB
+from kafkalite.common.operation import Priority
+from kafkalite.config import INT64_MAX, MIB
 from kafkalite.errors import StoreFullError
+from kafkalite.storage import space_rules
 from kafkalite.storage.index import secondary
 from kafkalite.storage.index.index import Index
-from kafkalite.storage.index.index_map import LOCK_FILE_SIZE, MIN_SIZE
+from kafkalite.storage.index.index_map import MIN_SIZE
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import UNIT, Segments
+from kafkalite.storage.space_rules import INDEX_STEP, RESERVE_BYTES, RESERVED_FROM, SMALL_FILES_BYTES, Usage
 from kafkalite.system import disk
 from kafkalite.system.shared_page import SharedPage
 
-RESERVE_BYTES: Final = 2 * MIB
-"""The size of the reserve's file. A store gets one when it outgrows its first segment, or its index's first map."""
-LAST_BYTES: Final = MIB
-"""The part of the reserve that only `Priority.FREEING` may use."""
-SMALL_FILES_BYTES: Final = LOCK_FILE_SIZE + 192 * KIB
-"""Room for the index's lock file and for `run/`."""
-INDEX_STEP: Final = 256 * KIB
-SEGMENTS_PER_BOUND: Final = 32
-SEGMENTS_PER_FREE_SPACE: Final = 8
 SEGMENT, CHECKPOINT = range(2)
 """The claims in the shared page."""
-
-
-class Priority(IntEnum):
-    """Which space an operation may use."""
-
-    APPEND = 0
-    """New records: none of the reserve."""
-    BOOKKEEPING = 1
-    """What consumers and compaction write about records that the store has already."""
-    DRAINING = 2
-    """What also removes state, such as the delivery of scheduled records."""
-    FREEING = 3
-    """Deletions, changes of the catalog, and what empties a segment."""
 
 
 class Space:
@@ -71,6 +48,8 @@ class Space:
         self._segments = segments
         self._index = environment
         self._page = page
+        self.may_exceed_bound = False
+        """Whether only the disk limits what frees space. A vacuum sets it, to move segments that are too large."""
         environment.on_map_full, environment.on_disk_full = self._grow_index, self._release_for_index
         environment.bound = self._bound()
 
@@ -87,35 +66,22 @@ class Space:
         return self._segments.used_bytes() + files + sum(self._page.claims)
 
     def segment_limit(self) -> int:
-        """Return the size of a segment that no commit needs to be larger."""
-        most = min(self._settings()["segment_bytes"], _free_bytes(self._locate()) // SEGMENTS_PER_FREE_SPACE)
-        most = min(most, self._bound() // SEGMENTS_PER_BOUND or most)
-        return max(segment.FIRST_SIZE, most - most % UNIT)
+        """Return `space_rules.segment_limit` for this store."""
+        return segment_limit(self._locate(), self._settings())
 
     def room(self, priority: Priority) -> int:
-        """Return how many more bytes an operation may take; negative if the reserve is incomplete.
+        """Return `space_rules.room` for this store."""
+        usage = self._usage()
+        is_unbounded = self.may_exceed_bound and priority is not Priority.APPEND
+        return space_rules.room(usage._replace(bound=0) if is_unbounded else usage, priority)
 
-        A store can be larger than a bound that was set later. Then only the disk limits what frees space.
-        """
+    def _usage(self) -> Usage:
         place, bound = self._locate(), self._bound()
         held = disk.path_size(place.reserve)
         free = _free_bytes(place) + held - sum(self._page.claims)
-        left = bound - self.used_bytes() + held if bound else free
-        if priority is Priority.FREEING:
-            return min(free, left if left >= 0 else free)
-        whole_segment = min(self._settings()["segment_bytes"], bound // SEGMENTS_PER_BOUND)  # for the cleaner to move
-        kept = self._kept_for_state(priority)
-        if priority:
-            return min(free, left - whole_segment if left >= 0 else free) - LAST_BYTES - kept
-        kept += min(kept, 2 * whole_segment)  # for the state in the segment that is granted now
-        return min(free - SMALL_FILES_BYTES, left - whole_segment) - RESERVE_BYTES - kept
-
-    def _kept_for_state(self, priority: Priority) -> int:
-        """Return the room that an operation must leave for removing the state of the internal logs."""
-        if priority >= Priority.DRAINING:
-            return 0
         with self._index.reading, self._index.snapshot() as transaction:
-            return 2 * secondary.total(transaction, secondary.STATE_BYTES)
+            state = secondary.total(transaction, secondary.STATE_BYTES)
+        return Usage(bound, self._settings()["segment_bytes"], self.used_bytes() - held if bound else 0, free, state)
 
     def is_over(self) -> bool:
         """Return whether the store is larger than its bound."""
@@ -159,12 +125,10 @@ class Space:
         `size` is that of a segment that is known to fit.
         """
         room, last = self.room(Priority.APPEND), self.room(Priority.FREEING)
-        if size or room >= 0 or (last >= LAST_BYTES and self._has_free_range(room)):
+        if size or room >= 0 or (last >= RESERVED_FROM[Priority.DRAINING] and self._has_free_range(room)):
             self._hold(min(RESERVE_BYTES, last))
             self._page.is_full[0] = Priority.APPEND
-        elif priority is Priority.FREEING or (
-            priority and self.room(Priority.FREEING) - self._kept_for_state(priority) >= segment.FIRST_SIZE + INDEX_STEP
-        ):
+        elif priority and space_rules.may_fill_segment(self._usage(), priority):
             self._page.is_full[0] = priority
         else:
             raise self._full(0)
@@ -187,7 +151,7 @@ class Space:
 
     def release(self, size: int) -> bool:
         """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""
-        with_room = (one for one in (Priority.BOOKKEEPING, Priority.DRAINING) if self.room(one) >= size)
+        with_room = (one for one in Priority if one and self.room(one) >= size)
         self._page.is_full[0] = next(with_room, Priority.FREEING)
         return _shorten_reserve(self._locate(), size)
 
@@ -212,7 +176,7 @@ class Space:
     def _full(self, size: int) -> StoreFullError:
         place, bound = self._locate(), self._bound()
         fix = "delete records or lower their retention"
-        if (kept := self._kept_for_state(Priority.APPEND)) > self.used_bytes() // 8:
+        if (kept := 2 * self._usage().state) > self.used_bytes() // 8:
             fix = f"delete the groups or topics whose offsets, retries and scheduled records keep {kept} bytes reserved"
         if bound and self._segments.is_single_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
             return StoreFullError(
@@ -229,12 +193,18 @@ class Space:
         if unused > max(MIB, length // 3) and length - unused < self.room(Priority.FREEING):
             fix += ", close the store in any other process so that its index can shrink"
         is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
-        if is_too_long or self._has_free_range(self.room(Priority.APPEND)):
+        largest = max(one.size for one in self._segments.extents())
+        if is_too_long or largest > 2 * self.segment_limit() or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"
         return StoreFullError(
             f"{place.path} is full: it uses {self.used_bytes()} bytes, and max_store_bytes={bound} leaves no room for "
             f"{size or 'any'} more beside its reserve: {fix}, or raise the limit, then try again"
         )
+
+
+def segment_limit(place: Place, settings: Mapping[str, Any]) -> int:
+    """Return `space_rules.segment_limit` for a store, which need not be open."""
+    return space_rules.segment_limit(settings["max_store_bytes"], settings["segment_bytes"], _free_bytes(place))
 
 
 def _free_bytes(place: Place) -> int:

@@ -16,7 +16,7 @@ Little-endian, written without locks, each field by one store of at most eight b
      192     8  schedule changes: incremented, under WRITE, when a record is scheduled before all others of its topic
      200     8  segment changes: incremented, under SPARE, when a segment is removed or its range is reused
      208    16  claims: bytes that the next segment, and the next checkpoint, are about to take (8 each)
-     224     8  full: the lowest `space.Priority` whose operations are appended; 0 unless the reserve is in use
+     224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes

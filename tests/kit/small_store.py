@@ -64,7 +64,7 @@ def make(path: Path, *, killed: bool = False, segment_size: int = SEGMENT_SIZE) 
     kept, segment.FIRST_SIZE = segment.FIRST_SIZE, segment_size  # type: ignore[misc]  # small on purpose
     try:
         store = kafkalite.connect(path)
-        engine_of(store)._prepare_is_due = True
+        engine_of(store).allocator.is_preparing = True
         truth = Truth(path, [], [])
         _fill(store, lambda: _note(store, truth), bytes(range(256)) * ((segment_size - 1400) // 256))
         if killed:

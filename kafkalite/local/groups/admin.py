@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 
 from kafkalite import config
 from kafkalite.common.offsets import check_offset, group_not_found
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import GroupNotEmptyError, StoreBusyError
 from kafkalite.formats.codec.group_records import (
@@ -175,7 +175,7 @@ def delete_group(engine: Engine, group_id: str) -> None:
             appends += share_groups.forget(snapshot, group_id)
         return appends
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def delete_unused(engine: Engine, oldest_ms: int) -> int:
@@ -199,7 +199,10 @@ def delete_unused(engine: Engine, oldest_ms: int) -> int:
 
     count = len(engine.read(Snapshot.state_keys, OFFSETS_LOG, b""))
     for group_id in engine.read(groups):
-        if engine.read(is_unused, group_id) and engine.decide(partial(decide, group_id), waits=False).appends:
+        if (
+            engine.read(is_unused, group_id)
+            and engine.decide(partial(decide, group_id), waits=False, priority=Priority.FREEING).appends
+        ):
             log().info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
     return count
 
@@ -244,7 +247,7 @@ def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[Top
             return share_groups.forget_partitions(snapshot, group_id, known)
         return _offset_deletion(snapshot, group_id, topic_partitions)
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def delete_unsubscribed_offsets(
@@ -260,7 +263,7 @@ def delete_unsubscribed_offsets(
         subscribed.update(name for member in group.members.values() for name in member.topics)
         return _offset_deletion(snapshot, group_id, [one for one in topic_partitions if one.topic not in subscribed])
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
     return subscribed
 
 

@@ -24,7 +24,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
 from kafkalite.formats.codec.internal_records import MAX_GROUP_ID_SIZE
 from kafkalite.local.groups.group_log import load, member_names, members_of
@@ -274,7 +274,7 @@ class HeartbeatService:
         found = self.engine.read(lambda snapshot: members_of(snapshot, names))
         if not found:
             return set()
-        self.engine.decide(decide, timeout, waits=False)
+        self.engine.decide(decide, timeout, waits=False, priority=Priority.DRAINING)
         for stepped in all_stepped:
             stepped.settle(files)
         self.engine.wakeup.notify_groups(map(epoch_slot, groups))

@@ -26,7 +26,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.codec import internal_records as records
@@ -365,6 +365,7 @@ class ShareState:
 
         def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
             step.begin()
+            snapshot.priority = Priority.BOOKKEEPING
             changed: list[internal_logs.KeyedRecord] = []
             locked: list[tuple[bytes, bytes | None]] = []
             appends: list[Append] = []
@@ -376,8 +377,9 @@ class ShareState:
                 appends += self._step(snapshot, step, key, loaded.partition)
                 self._save(key, loaded, changed, locked)
             for append in appends:
-                if append.topic is not None:
+                if append.topic is not None:  # a dead letter
                     snapshot.refresh(append.topic)
+                    snapshot.priority = Priority.COPYING
             # Nothing may raise from here on: these rows stay even if the operation is refused later.
             for state_key, value in locked:
                 snapshot.set_share_locks(state_key, value)
@@ -404,7 +406,7 @@ class ShareState:
 
     def _step(
         self,
-        snapshot: Snapshot,
+        snapshot: WritableSnapshot,
         step: ShareStep,
         key: SharePartitionKey,
         partition: SharePartition,
@@ -436,7 +438,7 @@ class ShareState:
         return appends + delayed.appends_of(changes)
 
     def _resume(
-        self, snapshot: Snapshot, key: SharePartitionKey, partition: SharePartition, end: int
+        self, snapshot: WritableSnapshot, key: SharePartitionKey, partition: SharePartition, end: int
     ) -> list[internal_logs.KeyedRecord]:
         """Return the first due retry to the window, and remove its row. Retries take turns with new records."""
         has_retried = key.state_key in self._has_retried
@@ -450,6 +452,7 @@ class ShareState:
         self._has_retried.add(key.state_key)
         partition.step(retry.records, 0)
         partition.step(LogStart(snapshot.log_start_offset(key.log_id)), 0)
+        snapshot.priority = Priority.DRAINING
         return [(retry.key, None)]
 
     def _finish_archiving(

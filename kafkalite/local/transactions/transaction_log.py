@@ -14,7 +14,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.codec.internal_records import TransactionLog, TransactionOffset, decode
 from kafkalite.formats.records import control
@@ -106,7 +106,9 @@ def abort_abandoned(engine: Engine) -> bool:
     names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
 
     def expire(name: str) -> None:
-        engine.decide(lambda snapshot: step(engine, snapshot, name, Expire(now_ms))[1], ABORT_TIMEOUT)
+        engine.decide(
+            lambda snapshot: step(engine, snapshot, name, Expire(now_ms))[1], ABORT_TIMEOUT, priority=Priority.DRAINING
+        )
 
     try:
         for name in names:

@@ -107,7 +107,10 @@ class TransactionalClaim(Struct):
 
 
 class CommitData(Struct):
-    """One atomic commit. `attempt` counts the earlier sends whose outcome the client does not know."""
+    """One atomic commit. `attempt` counts the earlier sends whose outcome the client does not know.
+
+    `is_dead_letter` asks for the reserve of a full store; `server.logs.dead_letters` has the conditions.
+    """
 
     producer_id: Int64
     producer_epoch: Int16
@@ -118,6 +121,7 @@ class CommitData(Struct):
     groups: Sequence[CommitGroup] = ()
     claim: TransactionalClaim | None = None
     cancellations: Sequence[CommitCancellation] = field("1+", default=())
+    is_dead_letter: Boolean = field("1+", default=False, tag=0)
 
 
 class CommitRequest(Struct):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import Commit, GroupOffsets, MemberOffsets
+from kafkalite.backend import Commit, GroupOffsets, LetterCommit, MemberOffsets
 from kafkalite.common.operation import new_producer_id
 from kafkalite.errors import (
     ConfigError,
@@ -291,6 +291,7 @@ class CommitWriter:
         data = CommitData(
             producer_id=producer_id, producer_epoch=epoch, batches=batches,
             expectations=expectations, groups=groups, claim=claim, cancellations=cancellations,
+            is_dead_letter=isinstance(commit, LetterCommit),
         )  # fmt: skip
         flight = self._flights[commit] = _InFlightCommit(data, places)
         return flight

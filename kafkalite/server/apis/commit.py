@@ -207,6 +207,8 @@ def _checked(
     batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
 ) -> tuple[Append, int]:
     """Validate a batch, and call `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
+    if pending.data.is_dead_letter and (letter := _letter(batch, topic, pending, call, budget, now_ms)):
+        return letter
     try:
         checked = native_check.check(
             batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
@@ -220,14 +222,21 @@ def _checked(
             append_rules.check_native(topic, append.batch, len(call.brokers.addresses), append.schedule_ids)
             check_replicas(topic, len(call.brokers.in_sync))
     except _VALIDATION_ERRORS:
-        sources = (
-            [] if batch.schedule_ids or batch.due_ms else [source for one in pending.offsets for source in one.topics]
-        )
-        if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
+        if pending.data.is_dead_letter or not (letter := _letter(batch, topic, pending, call, budget, now_ms)):
             raise
-        header = letter.envelope._replace(base_timestamp=now_ms)
-        return _append(batch, topic, letter._replace(envelope=header, max_timestamp=now_ms), now_ms)
+        return letter  # of a query, whose transaction has other records too
     return append, row_bytes
+
+
+def _letter(
+    batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
+) -> tuple[Append, int] | None:
+    """Call `_append` if the batch is a dead letter."""
+    sources = [] if batch.schedule_ids or batch.due_ms else [source for one in pending.offsets for source in one.topics]
+    if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
+        return None
+    pending.letter, header = letter, letter.batch.envelope._replace(base_timestamp=now_ms)
+    return _append(batch, topic, letter.batch._replace(envelope=header, max_timestamp=now_ms), now_ms)
 
 
 def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms: int) -> tuple[Append, int]:

@@ -15,7 +15,7 @@ Each change is one transaction, and a member keeps its id and its generation.
 import contextlib
 from collections.abc import Mapping, Sequence
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.codec.consumer_protocol import SubscribedTopics, owned_partitions
 from kafkalite.formats.codec.group_records import ClassicMember, GroupMetadata
@@ -125,7 +125,7 @@ class Migration:
         with self._guard:
             while self._abandoned:
                 if not self._classic.is_active(self._abandoned[-1]):
-                    self._engine.decide(self._delete_abandoned, waits=False)
+                    self._engine.decide(self._delete_abandoned, waits=False, priority=Priority.FREEING)
                 self._abandoned.pop()
         responses = self._classic.tick(self.step)
         interrupted, self._interrupted = self._interrupted, []

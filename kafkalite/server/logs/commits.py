@@ -15,7 +15,15 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Cancellation, Expectation, Operation, new_producer_id
+from kafkalite.common.operation import (
+    FIRST_RECEIPT_ID,
+    Append,
+    Cancellation,
+    Expectation,
+    Operation,
+    Priority,
+    new_producer_id,
+)
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     FencedMemberError,
@@ -31,19 +39,20 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.group_records import GroupMetadata
 from kafkalite.formats.records.envelope import with_producer
 from kafkalite.local.groups.classic_log import assigned, last_record, refuse_other_type, served_members
-from kafkalite.local.groups.group_log import Committed, load, offset_records
+from kafkalite.local.groups.group_log import Committed, belongs_to, committed, load, offset_records
 from kafkalite.local.groups.state_machine import GroupError
 from kafkalite.local.transactions.state_machine import Claim, Whole
 from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.local.transactions.transactional_id import TIMEOUT_MS
 from kafkalite.model import TopicPartition
 from kafkalite.protocol.apis.commit import CommitData, CommitGroup, Status, TransactionalClaim
+from kafkalite.server.logs.dead_letters import Letter
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import DELAYED_LOG, OFFSETS_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.preconditions import check_expectation
-from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 
 MAX_RETRIES_KEPT: Final = 100_000
@@ -78,6 +87,7 @@ class PendingCommit:
         self.expectations: Sequence[Expectation] = ()
         self.cancellations: Sequence[Cancellation] = ()
         self.offsets: Sequence[Offsets] = ()
+        self.letter: Letter | None = None
         self.refusal: KafkaliteError | None = None
         self.status = Status.NOT_TRIED
         self.error: KafkaliteError | None = None
@@ -99,9 +109,24 @@ class PendingCommit:
         )
         if is_plain and len({one.log_id for one in self.appends if not one.schedule_ids}) == len(self.appends):
             return Operation(self._stamped(self.appends))
-        # `max_message_bytes` bounds a dead letter.
-        may_be_letter = self.offsets and not self.cancellations and sum(one.size for one in self.targets) == 1
-        return (InternalWrite if may_be_letter else Operation)(decide=self._decide)
+        priority = Priority.of_transaction(has_records=self.targets, has_state=self.offsets or data.claim)
+        return (InternalWrite if self._is_lone_letter() else Operation)((), self._decide, priority)
+
+    def _is_lone_letter(self) -> bool:
+        """Return whether this is a marked dead letter with its owner's offset, and nothing else."""
+        data = self.data
+        is_alone = len(data.batches) == 1 and not (data.cancellations or data.claim)
+        has_one_offset = [(one.is_owner, len(one.offsets)) for one in data.groups] == [(True, 1)]
+        return data.is_dead_letter and self.letter is not None and is_alone and has_one_offset
+
+    def _passes_record(self, snapshot: Snapshot) -> bool:
+        """Return whether a lone letter moves its group past its record."""
+        if self.letter is None or self.letter.origin is None:
+            return False
+        (topic, partition, offset), (group,) = self.letter.origin, self.data.groups
+        old, (new,) = committed(snapshot, group.group_id, topic.name, partition), group.offsets
+        start = old.offset if old is not None and belongs_to(old, topic) else 0
+        return new.partition == partition and start <= offset < new.offset
 
     def settle(self, operation: Operation, failure: KafkaliteError | None) -> None:
         """Record the outcome of the operation. `failure` is what the engine raised for the whole batch."""
@@ -143,7 +168,7 @@ class PendingCommit:
             appends += changes
         return appends
 
-    def _decide(self, snapshot: Snapshot) -> list[Append]:
+    def _decide(self, snapshot: WritableSnapshot) -> list[Append]:
         is_claim = self.data.claim is not None and self.data.claim.producer_id < 0
         if is_claim:  # claiming twice is harmless, and the last claim is the one that the client learns
             self._is_absent = True
@@ -152,6 +177,8 @@ class PendingCommit:
         if self.is_repeat:
             return []
         internal_appends = self.validate(snapshot)
+        if self._is_lone_letter():
+            snapshot.priority = Priority.COPYING if self._passes_record(snapshot) else Priority.APPEND
         appends = delayed.schedule(self._engine, snapshot, self.appends, self.cancellations, replicas=None)
         return self._stamped(appends) + internal_appends if appends else self._stamped(internal_appends)
 
@@ -207,17 +234,15 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
     requested, topics = offsets
     for topic in set(topics):
         snapshot.refresh(topic)
-    committed = {
-        TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets
-    }
+    wanted = {TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets}
     if requested.is_owner and (classic := _classic_owners(engine, snapshot, requested.group_id)) is not None:
         members = {one.member_id: assigned(classic, one.assignment) for one in classic.members}
-        if not committed.keys() <= set(members.get(requested.member_id, ())):
+        if not wanted.keys() <= set(members.get(requested.member_id, ())):
             raise FencedMemberError(
                 f"a partition of group {requested.group_id!r} is no longer assigned to {requested.member_id}, and "
                 "nothing was committed: iterate again"
             )
-        return offset_records(snapshot, requested.group_id, committed)
+        return offset_records(snapshot, requested.group_id, wanted)
     refuse_other_type(engine, snapshot, requested.group_id)
     if requested.is_owner or (requested.member_id, requested.member_epoch) != ("", -1):
         group = load(snapshot, requested.group_id, engine.member_files).group
@@ -240,7 +265,7 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
                         f"{topic.name}-{one.partition} of group {requested.group_id!r} is not assigned to this "
                         "member: nothing was committed"
                     )
-    return offset_records(snapshot, requested.group_id, committed)
+    return offset_records(snapshot, requested.group_id, wanted)
 
 
 class Commits:

@@ -3,11 +3,14 @@
 A client's word is not enough: the letter must be a copy of the record that its headers name, in a topic whose offsets
 the commit has. So the client may read that record, and a share group would copy it for this client too. If the
 record has been removed, the letter may exceed the topic's size limit only by what any letter's headers may add.
+
+A letter may also use the reserve of a full store, if the client has marked it, the record still exists, and the commit
+comes from the partition's owner and moves the group's offset past that record (`PendingCommit`).
 """
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from kafkalite.common.encoder import RawColumns, header_size
 from kafkalite.common.topic_state import TopicState
@@ -23,9 +26,16 @@ MAX_LETTER_BYTES: Final = MAX_RECORD_BYTES + MAX_ADDED_BYTES
 MAX_LETTER_HEADERS: Final = 2 * envelope.MAX_BATCH_RECORDS
 
 
+class Letter(NamedTuple):
+    """A dead letter's batch, and where its record is; None if that was removed, or the batch is padded."""
+
+    batch: native_check.CheckedBatch
+    origin: tuple[TopicState, int, int] | None
+
+
 def checked_letter(
     engine: Engine, records: bytes | memoryview, target: TopicState, sources: Iterable[TopicState], budget: Budget
-) -> native_check.CheckedBatch | None:
+) -> Letter | None:
     """Validate a batch that is one dead letter. Return None for any other batch."""
     if envelope.parse(records).count != 1 or budget.decompressed_bytes <= 0:
         return None
@@ -45,9 +55,10 @@ def checked_letter(
             budget.decompressed_bytes -= size + found.envelope.batch_length
             original = between(found.columns, offset, offset + 1)
     if original is None or not original.values:
-        return checked if checked.size <= target.max_record_bytes + MAX_ADDED_BYTES else None
+        return Letter(checked, None) if checked.size <= target.max_record_bytes + MAX_ADDED_BYTES else None
     if (*original.keys, *original.values) != (*letter.keys, *letter.values):
         return None
     added = letter.headers[0][len(original.headers[0]) :]
     is_copy = letter.headers[0] == (*original.headers[0], *added)
-    return checked if is_copy and header_size(added) + len(added) <= MAX_ADDED_BYTES else None
+    origin = (topic, partition, offset) if len(records) <= checked.size + MAX_ADDED_BYTES else None
+    return Letter(checked, origin) if is_copy and header_size(added) + len(added) <= MAX_ADDED_BYTES else None

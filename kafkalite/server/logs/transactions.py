@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from kafkalite.common.operation import Append, new_producer_id
+from kafkalite.common.operation import Append, Priority, new_producer_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
@@ -101,7 +101,7 @@ class Transactions:
                     return self._step(snapshot, one.name, Expire(clock.now_ms(), is_forced=True))[1]
             return []
 
-        self._engine.decide(decide)
+        self._engine.decide(decide, priority=Priority.DRAINING)
 
     def _apply(self, name: str, event: Event, *, waits: bool = True) -> TransactionalId:
         found: list[TransactionalId] = []
@@ -244,7 +244,7 @@ class Transactions:
                         raise
         if len(found) < len(self._open):
             with contextlib.suppress(KafkaliteError):  # as above
-                self._engine.decide(self._forget, waits=False)
+                self._engine.decide(self._forget, waits=False, priority=Priority.FREEING)
 
     def _forget(self, snapshot: Snapshot) -> list[Append]:
         """Forget ids without an open transaction. This runs under WRITE, so that no other thread can open one."""

@@ -14,7 +14,7 @@ from typing import Final
 import msgpack
 
 from kafkalite.common.acls import check_acl, sorted_acls
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.model import Acl
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG, Fact
@@ -41,7 +41,7 @@ def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
         facts = ((_key(acl), acl) for acl in wanted)
         return _changed([fact for fact in facts if not _exists(snapshot, fact[0])])
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
@@ -52,14 +52,16 @@ def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
         chosen[:] = filter(is_chosen, read_acls(snapshot))
         return _changed([(_key(acl), None) for acl in chosen])
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
     return chosen
 
 
 def delete_listed_acls(engine: Engine, acls: Iterable[Acl]) -> None:
     """Delete these entries in one commit, if they exist."""
     keys = dict.fromkeys(map(_key, acls))
-    engine.decide(lambda snapshot: _changed([(key, None) for key in keys if _exists(snapshot, key)]))
+    engine.decide(
+        lambda snapshot: _changed([(key, None) for key in keys if _exists(snapshot, key)]), priority=Priority.FREEING
+    )
 
 
 def clear_acls(engine: Engine) -> None:
@@ -69,7 +71,7 @@ def clear_acls(engine: Engine) -> None:
         facts: list[Fact] = [(_key(acl), None) for acl in read_acls(snapshot)]
         return _appended([*facts, (RESTRICTED, None)]) if restriction(snapshot) else []
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def acls_of(engine: Engine) -> list[Acl]:

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -46,7 +46,7 @@ def alter_quotas(
         return [Append(CATALOG_LOG, catalog.batch_of([(key, [entity, wanted] if wanted else None)]))]
 
     if not is_trial:
-        engine.decide(decide)
+        engine.decide(decide, priority=Priority.FREEING)
 
 
 def quotas_of(engine: Engine) -> Quotas:

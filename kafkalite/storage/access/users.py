@@ -15,7 +15,7 @@ import lmdb
 import msgpack
 
 from kafkalite.common.credentials import ITERATIONS, MECHANISMS, USER_NAME, check_password, check_user_name
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -90,7 +90,7 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
         kept = {mechanism: each for mechanism, each in (found | wanted).items() if each is not None}
         return [Append(CATALOG_LOG, catalog.batch_of([(("user", name), kept or None)]))]
 
-    engine.decide(decide)
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def user_names(engine: Engine) -> list[str]:

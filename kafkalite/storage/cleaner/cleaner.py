@@ -13,7 +13,7 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
                    transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
 
 Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before step 4 of one that
-the user asks for (`merging`).
+the user asks for (`merging`). In a full store they are merged after step 4, a segment at a time.
 
 A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
 reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
@@ -31,17 +31,19 @@ held for one small transaction at a time.
 """
 
 import contextlib
+import math
 import threading
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 import lmdb
 import msgpack
 
+from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
@@ -60,14 +62,16 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
-from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, squeeze_segments
+from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, merge_segments, squeeze_segments
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.journal.segment import FIRST_SIZE
-from kafkalite.storage.space import CHECKPOINT, Priority
+from kafkalite.storage.space import CHECKPOINT
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.locks import CleanerLock
+
+T = TypeVar("T")
 
 THREAD: Final = "kafkalite-cleaner"
 RETRY_SECONDS: Final = 10.0
@@ -136,7 +140,7 @@ class Cleaner:
         """Compact the topics that tune their compaction. The next cleaning frees the space."""
         engine = self._engine()
         if engine is not None and engine.is_open and not engine.is_following:
-            with self._logged(engine), self._locked(engine, 0):
+            with self._logged(engine), self.locked(engine, 0):
                 changed_logs.update(engine)
                 for topic, due in _due_logs(engine):
                     for number, log_id in due.items() if topic.tunes_compaction else ():
@@ -166,7 +170,7 @@ class Cleaner:
         if not (due := [(topic, log_id) for topic, log_id in due if _is_merge_due(engine, log_id, topic)]):
             return False
         deadline = clock.Deadline(MERGE_SECONDS)
-        with self._locked(engine, 0):
+        with self.locked(engine, 0):
             merge = partial(merging.merge, engine, stops=lambda: self._is_closing or deadline.passed())
             if not (has_more := any(merge(log_id, topic)[1] for topic, log_id in due)):
                 self._free(engine)
@@ -198,23 +202,33 @@ class Cleaner:
             self._defer(0)
             return
         try:
-            with self._locked(engine, 0):
+            with self.locked(engine, 0):
                 self._free(engine)
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(RETRY_SECONDS)
 
-    def make_room(self, is_thorough: bool, timeout: float) -> None:
-        """Clean in this thread, because an append would be refused. Raises `StoreBusyError` as `clean`.
+    def make_room(self, is_thorough: bool, needed: int, timeout: float) -> None:
+        """Clean in this thread, because a commit of `needed` bytes would be refused. Raises as `locked`.
 
-        A thorough cleaning also does what is usually not worth its cost. It is not repeated until the journal changes.
+        A thorough cleaning also does what is usually not worth its cost. Unless it has merged batches, which it does
+        only as far as necessary, it is not repeated until the journal changes.
         """
-        engine = self._engine()
-        if self._cleaning_thread == threading.get_ident():  # the cleaning itself needs room
-            return
+        engine, merged = self._engine(), 0
         if engine is not None and not (is_thorough and engine.positions().tail == self._exhausted_at):
-            with contextlib.suppress(StoreFullError):
-                self.clean(timeout, force=is_thorough, is_short=is_thorough)
-            self._exhausted_at = engine.positions().tail if is_thorough else self._exhausted_at
+            with contextlib.suppress(StoreFullError), self.locked(engine, timeout):
+                merged = self._clean(engine, force=is_thorough, needed=needed if is_thorough else None).merged
+            if is_thorough and not merged:
+                self._exhausted_at = engine.positions().tail
+
+    def replace_batches(self, engine: Engine, commit: Callable[[], T], needed: int) -> T:
+        """Call a function that replaces batches, under CLEANER. If it finds the store full, clean and call it again."""
+        with self.locked(engine, DEFAULT_TIMEOUT):
+            for is_thorough in (False, True):
+                with contextlib.suppress(StoreFullError):
+                    return commit()
+                with contextlib.suppress(StoreFullError):
+                    self._clean(engine, force=is_thorough, needed=needed if is_thorough else None)
+            return commit()
 
     def clean_now(self) -> None:
         """Clean in this thread, after a cleaning in progress. Errors are logged."""
@@ -264,50 +278,69 @@ class Cleaner:
         timeout: float = DEFAULT_TIMEOUT,
         *,
         force: bool = False,
-        is_short: bool = False,
         purges: bool = False,
         progress: Progress | None = None,
     ) -> CompactReport:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
-        With `force`, also compact logs with few new records. If space `is_short`, also remove the checkpoint, and move
-        batches for a small gain. If it `purges`, also erase the bytes of removed records (`purge`). Raises
-        `StoreBusyError` if another process cleans, or reads the whole journal, until the timeout.
+        With `force`, also compact logs with few new records, and merge. If it `purges`, also erase the bytes of removed
+        records (`purge`). Raises as `locked`.
         """
         engine = self._engine()
         if engine is None:
             return CompactReport()
         engine.check_open()
-        with self._locked(engine, timeout):
-            self._is_pending = False
-            started_ms, report = clock.now_ms(), CompactReport()
-            with engine.reading, engine.snapshot() as transaction:
-                for name, swept_ms in (ledger.memo(transaction, SWEPT) or {}).items():
-                    self._swept[name] = max(swept_ms, self._swept.get(name, 0))
-                last_tail = index.cleaned(transaction, CATALOG_LOG).end
-            if is_short:
-                checkpoint.remove(engine.current_location())
-                engine.space.end_claim(CHECKPOINT)
-            freed = 0
-            while not engine.is_following:
-                try:
-                    report = self._remove(engine, force, progress, merges=force and not is_short)
-                    break
-                except StoreFullError:  # free what was removed so far, which may make room for the rest
-                    room = engine.space.room(Priority.FREEING)
-                    freed += (gain := self._free(engine, is_short=True))
-                    if not gain or engine.space.room(Priority.FREEING) <= room:
-                        raise
-            freed += self._free(engine, is_short=is_short)
-            if is_purged := purges or purge.is_pending(engine):
-                work = purge.Purge(engine, partial(self._free, engine))
-                (partial(work.run, progress) if purges else work.follow)()
-                freed, report = freed + work.freed, report._replace(problems=(*report.problems, *work.problems))
-            self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
-            self.cleaned_ms = started_ms
-            if engine.positions().tail != last_tail:
-                with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
-                    engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
+        with self.locked(engine, timeout):
+            return self._clean(engine, force=force, purges=purges, progress=progress)
+
+    def _clean(
+        self,
+        engine: Engine,
+        *,
+        force: bool,
+        needed: int | None = None,
+        purges: bool = False,
+        progress: Progress | None = None,
+    ) -> CompactReport:
+        """Clean under CLEANER. If bytes are `needed`, also remove the checkpoint, and move batches for a small gain."""
+        is_short = needed is not None
+        self._is_pending = False
+        started_ms, report = clock.now_ms(), CompactReport()
+        with engine.reading, engine.snapshot() as transaction:
+            for name, swept_ms in (ledger.memo(transaction, SWEPT) or {}).items():
+                self._swept[name] = max(swept_ms, self._swept.get(name, 0))
+            last_tail = index.cleaned(transaction, CATALOG_LOG).end
+        if is_short:
+            checkpoint.remove(engine.current_location())
+            engine.space.end_claim(CHECKPOINT)
+        freed = 0
+        while not engine.is_following:
+            try:
+                report = self._remove(engine, force, progress, merges=force and not is_short)
+                break
+            except StoreFullError:  # free what was removed so far, which may make room for the rest
+                room = engine.space.room(Priority.FREEING)
+                freed += (gain := self._free(engine, is_short=True))
+                if not gain or engine.space.room(Priority.FREEING) <= room:
+                    raise
+        is_too_full_to_merge = force and engine.space.room(Priority.APPEND) < merging.MIN_ROOM
+        freed += self._free(engine, is_short=is_short)
+        if (is_short or is_too_full_to_merge) and not engine.is_following:
+            wanted, problems = math.inf if needed is None else needed + 2 * engine.space.segment_limit(), list[str]()
+            with contextlib.suppress(StoreFullError):
+                for merged in merge_segments(engine, wanted, [] if purges else problems):
+                    report = report._replace(merged=report.merged + merged)
+                    freed += self._free(engine)
+            report = report._replace(problems=(*report.problems, *problems))
+        if is_purged := purges or purge.is_pending(engine):
+            work = purge.Purge(engine, partial(self._free, engine))
+            (partial(work.run, progress) if purges else work.follow)()
+            freed, report = freed + work.freed, report._replace(problems=(*report.problems, *work.problems))
+        self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
+        self.cleaned_ms = started_ms
+        if engine.positions().tail != last_tail:
+            with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
+                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
         if report.merged or is_purged:  # a purge has probably freed the segment in which the checkpoint ends
             engine.checkpoint_later(renews=is_purged)
         return report._replace(freed_bytes=freed)
@@ -321,7 +354,10 @@ class Cleaner:
         return report
 
     @contextlib.contextmanager
-    def _locked(self, engine: Engine, timeout: float) -> Iterator[None]:
+    def locked(self, engine: Engine, timeout: float) -> Iterator[None]:
+        """Hold CLEANER. Raises `StoreBusyError` after the timeout, or at once if this thread holds it."""
+        if self._cleaning_thread == threading.get_ident():
+            raise StoreBusyError("this thread is already cleaning the store: try again after that call has returned")
         with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
             try:
                 self._cleaning_thread = threading.get_ident()
@@ -388,7 +424,7 @@ class Cleaner:
         if force:
             while queues := engine.read(delayed.due_queues, 0, 1):  # of deleted topics: the timer would take seconds
                 deliver = partial(delayed.deliver, journal=engine.journal, queue=queues[0], now_ms=0)
-                engine.commit(InternalWrite(decide=deliver), waits=False)
+                engine.commit(InternalWrite(decide=deliver, priority=Priority.FREEING), waits=False)
             rows = published.table(engine, index.TOPICS)
             topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), -1) for key, value in rows]
             changed_logs.sweep_keys(

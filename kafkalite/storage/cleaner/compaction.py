@@ -35,6 +35,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
+from kafkalite.common.operation import Priority
 from kafkalite.config import KIB, MIB
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records import batch, compression, control, native
@@ -471,7 +472,7 @@ class _Log:
             self._horizon_ms = max((one for one in horizons if one <= latest_ms), default=min(horizons))
 
     def _replace(self, group: Sequence[Copy]) -> None:
-        self._engine.commit(Relocation(group), waits=False)
+        self._engine.commit(Relocation(group, Priority.BOOKKEEPING), waits=False)
 
     def _save_progress(self) -> None:
         engine = self._engine

@@ -3,22 +3,29 @@
 The same commit deletes the key's scheduled records, and appends a tombstone to a compacted topic. The key index follows
 the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
 
-The copies are made, and the scheduled records searched, before WRITE is acquired. Records that the key gets meanwhile
-are included under WRITE. Only a published batch may be copied, so an unpublished one makes the commit empty, and it is
-tried again after a flush.
+The copies are made, and the scheduled records searched, without a lock, so that no append waits for that. The commit
+holds CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has replaced one of the
+batches meanwhile, the copies are made again, and after a few attempts under that lock.
+
+Records that the key gets meanwhile are included under WRITE. Only a published batch may be copied, so an unpublished
+one makes the commit empty, and it is tried again after a flush.
 """
 
+import contextlib
 from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import Scheduled
 from kafkalite.common.topic_state import TopicState, require_key_index
-from kafkalite.errors import RecordTooLargeError, StoreBusyError
+from kafkalite.errors import CorruptRecordError, RecordTooLargeError, StoreBusyError
 from kafkalite.formats.records import batch, compression, native
 from kafkalite.formats.records.envelope import DELETE_HORIZON, LOG_APPEND_TIME
 from kafkalite.storage import delayed
 from kafkalite.storage.cleaner import merging, published
 from kafkalite.storage.cleaner.compaction import COPY_BYTES, RetainedBatch, compacted, size_of
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
@@ -27,7 +34,8 @@ from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import CleanerLock
+
+UNLOCKED_ATTEMPTS: Final = 3
 
 Found = list[tuple[int, Sequence[tuple[BatchRow, list[int]]], set[int]]]
 """For each log that has the key: its id, the batches with the key's offsets, and the last batches of its producers."""
@@ -35,21 +43,14 @@ Found = list[tuple[int, Sequence[tuple[BatchRow, list[int]]], set[int]]]
 
 def delete_key(engine: Engine, topic: TopicState, key: bytes) -> int:
     """Delete all records of a key, in all partitions; return their number."""
-    deadline, deletion = Deadline(DEFAULT_TIMEOUT), _Deletion(engine, topic, key)
-    with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
-        deletion.find_scheduled()
-        while True:
-            found = engine.read(deletion.find)
-            engine.flush()
-            deletion.add(found)
-            engine.commit(Relocation(deletion.committed, also=deletion.decide))
-            if deletion.count is not None:
-                return deletion.count
-            if deadline.passed():
-                raise StoreBusyError(
-                    f"key {key!r} of topic {topic.name!r} kept getting new records, and nothing was deleted: stop "
-                    "writing to it, then try again"
-                )
+    deletion, attempt = _Deletion(engine, topic, key), 0
+    while deletion.count is None:
+        attempt += 1
+        with contextlib.suppress(CorruptRecordError):  # perhaps only moved: under the lock, damage is raised
+            deletion.prepare()
+        commit = partial(deletion.commit, may_prepare=attempt >= UNLOCKED_ATTEMPTS)
+        cleaner_of(engine).replace_batches(engine, commit, deletion.size)
+    return deletion.count
 
 
 class _Deletion:
@@ -59,15 +60,51 @@ class _Deletion:
         self._key = key
         self._max_bytes = engine.settings()["max_commit_bytes"]
         self._copies: list[Copy] = []
-        self._size = 0
+        self.size = 0
         self._offsets: dict[int, list[int]] = {}
         """By log, the offsets of the records that the copies lack."""
         self._scheduled: set[bytes] = set()
         """The rows that the key's scheduled records have had in the delayed log, before the offset `_searched`."""
         self._searched = 0
+        self._is_prepared = False
         self.committed: list[Copy] = []
         self.count: int | None = None
         """How many records the commit deletes; None if it has to be tried again."""
+
+    def prepare(self) -> None:
+        """Make all copies again, and continue the search for scheduled records."""
+        self._copies, self._offsets, self.size, self._is_prepared = [], {}, 0, False
+        self.find_scheduled()
+        self._add_published()
+        self._is_prepared = True
+
+    def _add_published(self) -> None:
+        found = self._engine.read(self.find)
+        self._engine.flush()
+        self.add(found)
+
+    def _is_current(self, snapshot: Snapshot) -> bool:
+        """Return whether the index still has all batches that the copies replace."""
+        row_at = partial(index.batch_at, snapshot.lmdb_transaction)
+        return all(row_at(one.log_id, row.last_offset) == row for one in self._copies for row in one.replaced)
+
+    def commit(self, *, may_prepare: bool) -> None:
+        """Commit the deletion and set `count`, unless the copies are outdated. Under CLEANER."""
+        self.count = None
+        if not (self._is_prepared and self._engine.read(self._is_current)):
+            if not may_prepare:
+                return
+            self.prepare()
+        self.find_scheduled()
+        deadline = Deadline(DEFAULT_TIMEOUT)
+        while self.count is None:
+            if deadline.passed():
+                raise StoreBusyError(
+                    f"key {self._key!r} of topic {self._topic.name!r} kept getting new records, and nothing was "
+                    "deleted: stop writing to it, then try again"
+                )
+            self._add_published()
+            self._engine.commit(Relocation(self.committed, Priority.BOOKKEEPING, self.decide))
 
     def find(self, snapshot: Snapshot) -> Found:
         """Return the key's batches that have no copy yet."""
@@ -84,7 +121,7 @@ class _Deletion:
         """Search the published part of the delayed log, unless the topic has nothing in it."""
         end = self._engine.read(Snapshot.log_end_offset, DELAYED_LOG)
         if delayed.count(self._engine, self._topic):
-            self._search(published.forward(self._engine, DELAYED_LOG))
+            self._search(published.forward(self._engine, DELAYED_LOG, self._searched))
         else:
             self._searched = end
 
@@ -103,8 +140,8 @@ class _Deletion:
         for log_id, batches, remembered in found:
             for copy in compacted(log_id, (self._rest(log_id, row, remembered) for row, _ in batches), max_bytes):
                 self._copies.append(copy)
-                self._size += copy.batch.size
-                if self._size > self._max_bytes:
+                self.size += copy.batch.size
+                if self.size > self._max_bytes:
                     raise RecordTooLargeError(
                         f"deleting key {self._key!r} of topic {self._topic.name!r} rewrites more than the store's "
                         f"max_commit_bytes={self._max_bytes}, and nothing was deleted: increase that with store.alter()"

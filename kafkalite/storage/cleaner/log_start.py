@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -33,5 +33,5 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
         ]
         return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
 
-    engine.commit(Trim(decide=decide))
+    engine.commit(Trim(decide=decide, priority=Priority.FREEING))
     return passed

@@ -13,13 +13,15 @@ where to continue, and a copy is never merged again. These batches stay as they 
 Unless it is forced, merging also leaves the newest batches, and those that retention will remove soon.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import groupby, takewhile
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import lmdb
 
+from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import KIB
 from kafkalite.errors import CorruptRecordError
@@ -38,7 +40,6 @@ from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.index.index import BatchRow
-from kafkalite.storage.space import Priority
 from kafkalite.system import clock
 
 SMALL_BYTES: Final = 4 * KIB
@@ -56,6 +57,8 @@ MIN_LIFETIME_MS: Final = 3_600_000
 ROWS_PER_PAUSE: Final = 16
 PAUSE_SECONDS: Final = 0.001
 ROWS_PER_ROOM_CHECK: Final = 256
+MIN_ROOM: Final = 2 * ROWS_PER_ROOM_CHECK * SMALL_BYTES
+"""With less room, batches are merged only to free their segment (`segment_space.merge_segments`)."""
 ROWS_PER_COMMIT: Final = 128
 """A commit replaces about this many batches, so that it blocks appends for less than a millisecond."""
 
@@ -92,15 +95,13 @@ def merge(
     rows = takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, totals.merged))
     rests = ((row, _small_batch(engine, log_id, row, remembered, oldest_ms)) for row in _yielding(engine, rows))
     merged, count, is_stopped, next_room_check = totals.merged, 0, False, 0
-    max_records = INDEXED_RECORDS if topic.settings["key_index"] else MAX_BATCH_RECORDS
-    new_run = partial(Merge, log_id, max_bytes(topic), codec=compression.ZSTD, max_records=max_records)
-    for copies, reached in _commits(rests, new_run, is_final=force):
+    for copies, reached in _commits(rests, log_id, topic, is_final=force):
         if copies:
             if count >= next_room_check:
-                if engine.space.room(Priority.APPEND) < 2 * ROWS_PER_ROOM_CHECK * SMALL_BYTES:
+                if engine.space.room(Priority.APPEND) < MIN_ROOM:
                     break
                 next_room_check = count + ROWS_PER_ROOM_CHECK
-            engine.commit(Relocation(copies), waits=False)
+            engine.commit(Relocation(copies, Priority.BOOKKEEPING), waits=False)
             count += sum(len(copy.replaced) for copy in copies)
         merged = max(merged, reached)
         if is_stopped := stops():
@@ -114,6 +115,18 @@ def merge(
     if merged > totals.merged or totals.small:
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
     return count, is_stopped
+
+
+def copies_of(engine: Engine, batches: Iterable[tuple[int, BatchRow]]) -> Iterator[Copy]:
+    """Yield the copies that would merge these batches, which are grouped by their log. Under CLEANER."""
+    for log_id, found in groupby(batches, itemgetter(0)):
+        with engine.reading, engine.snapshot() as transaction:
+            topic, remembered = ledger.owner(transaction, log_id), index.remembered_batches(transaction, log_id)
+        if topic is not None and max_bytes(topic):
+            rows = sorted((row for _, row in found), key=attrgetter("last_offset"))
+            rests = ((row, _small_batch(engine, log_id, row, remembered, 0)) for row in rows)
+            for copies, _ in _commits(rests, log_id, topic, is_final=True):
+                yield from copies
 
 
 def _yielding(engine: Engine, rows: Iterator[BatchRow]) -> Iterator[BatchRow]:
@@ -148,11 +161,13 @@ def _small_batch(
 
 
 def _commits(
-    rests: Iterator[tuple[BatchRow, RetainedBatch | None]], new_run: Callable[[], Merge], *, is_final: bool
+    rests: Iterator[tuple[BatchRow, RetainedBatch | None]], log_id: int, topic: TopicState, *, is_final: bool
 ) -> Iterator[tuple[list[Copy], int]]:
     """Yield the copies for each commit, and the offset up to which they settle the log. The batches of an incomplete
     last copy wait for more, unless this `is_final`.
     """
+    max_records = INDEXED_RECORDS if topic.settings["key_index"] else MAX_BATCH_RECORDS
+    new_run = partial(Merge, log_id, max_bytes(topic), codec=compression.ZSTD, max_records=max_records)
     copies, run, reached, count = list[Copy](), new_run(), 0, 0
     for row, rest in rests:
         if rest is None or not run.accepts(rest):

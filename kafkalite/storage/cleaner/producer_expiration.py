@@ -8,7 +8,7 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.formats.codec.internal_records import NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.storage import internal_logs
 from kafkalite.storage.cleaner import published
@@ -118,5 +118,5 @@ def expire_transactional_ids(engine: Engine, oldest_ms: int) -> int:
         count += 1
         found += [key] if is_idle(key, value) else []
     for first in range(0, len(found), ROWS_PER_STEP):
-        engine.decide(partial(forget, found[first : first + ROWS_PER_STEP]), waits=False)
+        engine.decide(partial(forget, found[first : first + ROWS_PER_STEP]), waits=False, priority=Priority.FREEING)
     return count

@@ -26,7 +26,7 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, StoreBusyError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, native
 from kafkalite.log import rarely
@@ -88,7 +88,7 @@ class Purge:
             self._rewrite([DELAYED_LOG])
         self._empty_segments(end, progress or (lambda _done, _total: None))
         if engine.replica.id:
-            engine.append([Append(CATALOG_LOG, catalog.batch_of([(FACT, end)]))])
+            engine.decide(lambda _: [Append(CATALOG_LOG, catalog.batch_of([(FACT, end)]))], priority=Priority.FREEING)
         self._finish(end, Deadline(PATIENCE_SECONDS))
 
     def follow(self) -> None:
@@ -111,7 +111,7 @@ class Purge:
         if first := bisect_left(columns.offsets, start):
             rest = compaction.with_records(envelope, native.pick(columns, range(first, envelope.count)))
             copy = Copy(log_id, rest, envelope.base_offset, envelope.leader_epoch, [row])
-            engine.commit(Relocation([copy], frees=True), waits=False)
+            engine.commit(Relocation([copy], Priority.FREEING), waits=False)
 
     def _rewrite(self, log_ids: Collection[int]) -> None:
         for log_id in log_ids:

@@ -66,13 +66,13 @@ class CleanerScheduler:
     def start(self, engine: Engine, groups: "Groups") -> None:
         """Clean regularly while the store is open. Call it again after the store's settings change."""
         self._groups = groups
-        engine.hooks.on_reopen, engine.hooks.on_new_segment = self._start_timer, self._clean_for_space
-        engine.hooks.on_full = self._make_room
+        engine.hooks.on_reopen, engine.allocator.on_new_segment = self._start_timer, self._clean_for_space
+        engine.allocator.on_full = self._make_room
         self._start_timer()
 
-    def _make_room(self, is_thorough: bool, timeout: float) -> None:
+    def _make_room(self, is_thorough: bool, needed: int, timeout: float) -> None:
         if engine := self._engine():
-            self.cleaner(engine).make_room(is_thorough, timeout)
+            self.cleaner(engine).make_room(is_thorough, needed, timeout)
 
     def _clean_for_space(self) -> None:
         if engine := self._engine():

@@ -23,20 +23,22 @@ the segment with the newer record may be gone.
 """
 
 import contextlib
+import math
 from bisect import bisect_right
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, islice, pairwise, starmap, takewhile
 from typing import Final, NamedTuple
 
 import lmdb
+import msgpack
 
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, StoreFullError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.cleaner import changed_logs, published
+from kafkalite.storage.cleaner import changed_logs, merging, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -47,7 +49,6 @@ from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 
 ROWS_PER_STEP: Final = 500
@@ -60,6 +61,8 @@ NEGLIGIBLE_RATIO: Final = 1 / 16
 KEYS_PER_COMMIT: Final = 50
 RECORD_OVERHEAD: Final = 8
 SQUEEZED_LIVE_RATIO: Final = 0.85
+MERGED: Final = ledger.MEMOS + b"merged"
+"""The last segment that `merge_segments` has examined."""
 MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
 
@@ -160,7 +163,7 @@ def roll(engine: Engine) -> int:
         next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
         return [Append(CATALOG_LOG, catalog.batch_of([(("next_log",), next_log)]))]
 
-    engine.prepare_smallest()
+    engine.allocator.prepare_smallest()
     end = segment.number_of(engine.commit(Rewrite(decide, rolls=True)).end)
     engine.flush()
     return end
@@ -279,11 +282,49 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 # Relocation
 
 
+def unused_bytes(engine: Engine) -> int:
+    """Return how many bytes the last segment and the prepared one can still take."""
+    now = engine.positions()
+    return now.spare_size + now.segment_size - segment.byte_of(now.tail)
+
+
 def _room_to_copy(engine: Engine) -> int:
     """Return how many bytes may be copied, so that a deletion still has room if that frees nothing."""
-    now = engine.positions()
-    room = engine.space.room(Priority.FREEING) + now.spare_size + now.segment_size - segment.byte_of(now.tail)
-    return room - segment.FIRST_SIZE
+    return engine.space.room(Priority.FREEING) + unused_bytes(engine) - segment.FIRST_SIZE
+
+
+def merge_segments(engine: Engine, wanted: float, problems: list[str]) -> Iterator[int]:
+    """While appends have less room than `wanted`, empty the segments that merging their small batches shrinks enough.
+
+    After each, yield how many batches were merged, so that the caller frees it. Merging one log after another would
+    need room for all copies first, because the logs share their segments. No segment is examined twice for an append.
+    """
+    engine.flush()
+    end = segment.number_of(engine.positions().published)
+    changed_logs.update(engine)
+    with engine.reading, engine.snapshot() as transaction:
+        examined = first = (ledger.memo(transaction, MERGED) or 0) if wanted < math.inf else 0
+    usage = usage_before(engine, end)
+    for number in sorted(filter(first.__lt__, usage.live)):
+        if engine.space.room(Priority.APPEND) >= wanted:
+            break
+        copies = list(merging.copies_of(engine, _live_batches(engine, number)))
+        replaced = [padded_size(row.length) for one in copies for row in one.replaced]
+        size = usage.live[number] - sum(replaced) + sum(padded_size(one.batch.size) for one in copies)
+        if copies and size < SQUEEZED_LIVE_RATIO * usage.sizes[number]:
+            if size > _room_to_copy(engine):
+                problems.append(
+                    f"the small batches of segment {number} were not merged, because there is no room for {size} bytes "
+                    "of copies: delete records, or run `kafkalite vacuum`"
+                )
+                break
+            _commit_copies(engine, copies)
+            _copy_live_batches(engine, [number])
+            yield len(replaced)
+        examined = number
+    if examined > first:
+        rows = [(MERGED, msgpack.packb(examined))]
+        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, rows)
 
 
 def relocate(engine: Engine, live: Mapping[int, int]) -> bool:
@@ -298,20 +339,30 @@ def relocate(engine: Engine, live: Mapping[int, int]) -> bool:
 
 def _copy_live_batches(engine: Engine, segments: Collection[int]) -> None:
     """Copy the live batches of segments to the journal's end."""
-    group, size = list[Copy](), 0
+    _commit_copies(engine, _unchanged_copies(engine, segments))
+
+
+def _unchanged_copies(engine: Engine, segments: Collection[int]) -> Iterator[Copy]:
     for log_id, row in (found for number in sorted(segments) for found in _live_batches(engine, number)):
         try:
             batch = published.read(engine, log_id, row)
         except CorruptRecordError:  # it stays where it is, so that a repair may find it
             continue
         found = envelope.parse(batch)
-        group.append(Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row]))
-        size += row.length
-        if len(group) >= ROWS_PER_STEP or size >= BYTES_PER_COMMIT:
-            engine.commit(Relocation(group, frees=True), waits=False)
-            group, size = [], 0
+        yield Copy(log_id, envelope.sealed(found, batch), found.base_offset, found.leader_epoch, [row])
+
+
+def _commit_copies(engine: Engine, copies: Iterable[Copy]) -> None:
+    """Append copies that empty their segments, in small commits."""
+    group, size, count = list[Copy](), 0, 0
+    for copy in copies:
+        group.append(copy)
+        size, count = size + copy.batch.size, count + len(copy.replaced)
+        if count >= ROWS_PER_STEP or size >= BYTES_PER_COMMIT:
+            engine.commit(Relocation(group, Priority.FREEING), waits=False)
+            group, size, count = [], 0, 0
     if group:
-        engine.commit(Relocation(group, frees=True), waits=False)
+        engine.commit(Relocation(group, Priority.FREEING), waits=False)
 
 
 def _live_batches(engine: Engine, number: int) -> Iterator[tuple[int, BatchRow]]:

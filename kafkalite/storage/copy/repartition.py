@@ -26,7 +26,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kafkalite.common.encoder import header_size
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import SUFFIX, Row, Scheduled
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import MIB
@@ -67,21 +67,21 @@ from kafkalite.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published, segment_space
+from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import key_index
+from kafkalite.storage.index import key_index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.internal_logs import DELAYED_LOG, OFFSETS_LOG, SHARE_LOG, TRANSACTION_LOG, KeyedRecord
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.repair import repair
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import clock, disk
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system import clock
 
 COMMIT_BYTES: Final = 4 * MIB
 """How much is copied in one commit, and so held in memory."""
-BATCH_BYTES: Final = MIB // 4
+BATCH_BYTES: Final = MIB // 16
 RECORD_BYTES: Final = 64
 """What a record counts toward these limits, in addition to its contents."""
 MAX_BATCH_SPAN_MS: Final = 60_000
@@ -135,23 +135,23 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
         raise InvalidTopicError(f"topic {topic!r} is kafkalite's own, and must keep one partition: choose another")
     with _exclusive(replacement.locate(path)) as engine:
         old = engine.topic(topic)
+        _free_space(engine)  # of an interrupted run
+        _make_room(engine, old)
         sources = [_Source(engine, old, number) for number in range(old.partition_count)]
         sql = _sql_entries(engine)
         _refuse_queries(old, sql)
         _refuse_transactions(engine, old)
         _refuse_scheduled(engine, old, partitions)
         groups = _Groups(engine, old, sources)
-        _free_space(engine)  # of an interrupted run
-        _check_space(engine, old)
         try:
             new, fact = _reserve(engine, old, partitions, max(source.end for source in sources) + 1)
             _copy_records(_Target(engine, old, new), sources, progress or (lambda *_: None))
             _build_key_index(engine, new)
             for rows in _scheduled(engine, old):
                 copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
-                engine.commit(InternalWrite(delayed.appends_of(copies)))
+                engine.commit(InternalWrite(delayed.appends_of(copies), priority=Priority.COPYING))
             switch = [*_column_types(engine, old, new, sql), Append(CATALOG_LOG, catalog.batch_of([fact]))]
-            engine.commit(InternalWrite(decide=lambda snapshot: [*groups.move(snapshot, new), *switch]))
+            engine.commit(InternalWrite((), lambda now: [*groups.move(now, new), *switch], Priority.DRAINING))
             engine.flush()
         finally:
             _free_space(engine)
@@ -181,25 +181,28 @@ def _exclusive(place: Place) -> Iterator[Engine]:
             engine.locks.recover.release()
 
 
-def _check_space(engine: Engine, topic: TopicState) -> None:
-    """Refuse a copy that would fill the disk, where even freeing it again could fail."""
-    size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
-    needed = size + 2 * min(size, engine.settings()["segment_bytes"])  # the last segment, and the prepared one
-    if topic.settings["key_index"]:  # its rows are copied too, into pages that are half full
-        needed += 3 * disk.used_bytes(engine.current_location().index)
-    if (free := disk.free_bytes(engine.current_location().path)) < needed:
-        raise StoreFullError(
-            f"a copy of topic {topic.name!r} needs about {needed} bytes, and {free} bytes are free: free space, then "
-            "try again"
-        )
+def _make_room(engine: Engine, topic: TopicState) -> None:
+    """Clean if the copy would not fit, as an append does. Refuse it if that frees too little."""
+
+    def missing() -> int:
+        size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
+        if topic.settings["key_index"]:  # its rows are copied too, into pages that are half full
+            prefixes = (ledger.key_of(table, log_id) for table in key_index.TABLES for log_id in topic.log_ids)
+            size += 3 * sum(len(key) + len(value) for one in prefixes for key, value in published.table(engine, one))
+        return size - engine.space.room(Priority.COPYING) - segment_space.unused_bytes(engine)
+
+    if (size := missing()) > 0:
+        cleaner_of(engine).make_room(True, size, DEFAULT_TIMEOUT)
+        if (size := missing()) > 0:
+            raise StoreFullError(
+                f"a copy of topic {topic.name!r} needs about {size} more bytes than the store has room for: free "
+                "space, or raise max_store_bytes, then try again"
+            )
 
 
 def _free_space(engine: Engine) -> None:
     """Free the logs that no topic has. After an error, the next regular cleaning does that."""
-    with (
-        contextlib.suppress(KafkaliteError, OSError),
-        CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT),
-    ):
+    with contextlib.suppress(KafkaliteError, OSError), cleaner_of(engine).locked(engine, DEFAULT_TIMEOUT):
         segment_space.free_segments(engine)
 
 
@@ -321,7 +324,8 @@ def _reserve(engine: Engine, old: TopicState, partitions: int, start: int) -> tu
     """Reserve logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
     first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
-    engine.commit(InternalWrite([Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]))
+    appends = [Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]
+    engine.commit(InternalWrite(appends, priority=Priority.COPYING))
     added_start = start if partitions < old.partition_count else old.added_start_offset
     fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides, added_start=added_start)
     return TopicState(old.name, fact[1], -1), fact
@@ -381,12 +385,13 @@ class _Target:
             )  # fmt: skip
 
     def commit(self) -> None:
-        appends = [
-            Append(self._log_ids[partition], sealed_like(one.header, Columns(*zip(*one.records, strict=True))))
-            for partition, batches in self._batches.items()
-            for one in batches
-        ]
-        self._engine.commit(InternalWrite(appends))
+        """Commit each batch by itself: one large commit would get a segment that the cleaner cannot move."""
+        for partition, batches in self._batches.items():
+            for one in batches:
+                sealed = sealed_like(one.header, Columns(*zip(*one.records, strict=True)))
+                operation = InternalWrite([Append(self._log_ids[partition], sealed)], priority=Priority.COPYING)
+                self._engine.commit(operation, waits=False)
+        self._engine.flush()
         self._batches.clear()
         self.size = 0
 

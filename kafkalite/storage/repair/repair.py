@@ -20,14 +20,11 @@ is used twice.
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
-import msgpack
-
-from kafkalite import config
 from kafkalite.errors import (
     CorruptRecordError,
     KafkaliteError,
@@ -38,6 +35,7 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.model import Progress
+from kafkalite.storage import space
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import index
@@ -353,18 +351,12 @@ def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool
     try:
         for commit in salvage.commits():
             if kept := [*filter(is_kept, commit)]:
-                builder.add(kept, _segment_bytes(salvage))
+                builder.add(kept)
         for commit in salvage.closing():
-            builder.add(commit, _segment_bytes(salvage))
+            builder.add(commit)
         builder.seal(salvage.superblock)
     finally:
         builder.close()
-
-
-def _segment_bytes(salvage: Salvage) -> int:
-    stored = salvage.facts.get(("store",))
-    settings: Mapping[str, Any] = msgpack.unpackb(stored) if stored else {}
-    return int((config.defaults("store") | dict(settings))["segment_bytes"])
 
 
 class _Builder:
@@ -372,6 +364,7 @@ class _Builder:
 
     def __init__(self, work: Place, salvage: Salvage) -> None:
         self._work = work
+        self._settings = salvage.settings
         found = salvage.superblock
         headers = [piece.header for piece in salvage.known.values() if piece.header]
         eras = [header.era for header in headers] + ([found.era] if found else [])
@@ -395,11 +388,11 @@ class _Builder:
         self._journal.begin_segment(self._header)
         self.tail, self.chain = self._header.start, self._header.checksum
 
-    def add(self, commit: list[SalvagedBatch], segment_bytes: int) -> None:
+    def add(self, commit: list[SalvagedBatch]) -> None:
         """Append one commit, in a new segment if this one has no room."""
         needed = sum(frame.padded_size(one.batch.size) for one in commit) + frame.HEADER_SIZE
         if segment.byte_of(self.tail) + needed > self._header.size:
-            self._roll(needed, segment_bytes)
+            self._roll(needed)
         buffers: list[bytes | memoryview] = []
         start, durable = self.tail, self._header.start
         for number, one in enumerate(commit, 1):
@@ -412,12 +405,12 @@ class _Builder:
             self.tail += frame.padded_size(one.batch.size)
         self._journal.write(start, buffers, self.tail - start)
 
-    def _roll(self, needed: int, segment_bytes: int) -> None:
+    def _roll(self, needed: int) -> None:
         end, chain = frame.encode_end(self._header.start, self.chain, self.tail)
         self._journal.write(self.tail, [end], len(end))
         tail = self.tail + len(end)
         self._journal.flush(self._header.start, tail)
-        size = segment.next_size(self._header.size, needed, segment_bytes)
+        size = segment.next_size(self._header.size, needed, space.segment_limit(self._work, self._settings))
         self._begin(self._header.number + 1, size, tail, chain)
 
     def seal(self, before: Superblock | None) -> None:

@@ -37,6 +37,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from kafkalite import config
 from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import native
@@ -226,6 +227,8 @@ class Salvage:
         """Whether there are transactions of Kafka clients."""
         self.outcomes: Outcomes = {}
         self._decided: dict[bool, list[Lost]] = {True: [], False: []}
+        self.settings = config.defaults("store")
+        """The store's last settings."""
         self._copies = self._find_copies()
         self._progress = progress
         self._done = 0
@@ -259,7 +262,7 @@ class Salvage:
 
     def _find_copies(self) -> dict[int, list[tuple[int, int, PathSegment]]]:
         """Return, for each log, the cleaner's copies: base offset and position, with the newest copy of an offset
-        first.
+        first. This first pass also sets `has_transactions` and `settings`.
         """
         copies: dict[int, list[tuple[int, int, PathSegment]]] = {}
         for stretch in self.path:
@@ -268,6 +271,10 @@ class Salvage:
                     break
                 if found.kind == frame.BATCH and found.batch[PREFIX_SIZE + 1] & TRANSACTIONAL:
                     self.has_transactions = True
+                if found.kind == frame.BATCH and found.log_id == CATALOG_LOG and not batch_problem(found.batch):
+                    facts = native.decode(parse(found.batch), memoryview(found.batch)[BATCH_HEADER_SIZE:])
+                    if stored := dict(zip(facts.keys, facts.values, strict=True)).get(msgpack.packb(["store"])):
+                        self.settings = config.defaults("store") | msgpack.unpackb(stored)
                 if found.flags & frame.RELOCATED and not batch_problem(found.batch):
                     place = parse(found.batch).base_offset, -found.position, stretch
                     copies.setdefault(found.log_id, []).append(place)

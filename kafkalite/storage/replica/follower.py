@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
+from kafkalite.common.operation import Priority
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
@@ -33,7 +34,6 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.recovery import sealed
-from kafkalite.storage.space import Priority
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -175,9 +175,9 @@ class FollowerJournal:
         now = self._engine.index.positions()
         is_next = header.number == segment.number_of(now.tail) + 1
         if not is_next or now.spare_size < header.size:
-            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, header.number, 0)
+            self._engine.allocator.announce(header.number, 0)
             priority = Priority.APPEND if header.size > segment.FIRST_SIZE else Priority.FREEING
-            self._engine.prepare_segment(header.number, header.size, header.size, priority)
+            self._engine.allocator.create(header.number, header.size, header.size, priority)
         self._journal.begin_segment(header)
         self._journal.flush(header.start, header.start)
         self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
@@ -187,8 +187,7 @@ class FollowerJournal:
         """Record in the index that the next segment is in use, so that it is not prepared again."""
         header = next((part.header for part in self._parts if part.header), None)
         if header is not None:
-            write = self._engine.locks.write
-            write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, header.number, header.size)
+            self._engine.allocator.announce(header.number, header.size)
 
     def cut(self, position: int) -> None:
         """Remove everything after a boundary of the tail. After this or `append` failed, call it before you append."""
@@ -212,7 +211,7 @@ class FollowerJournal:
         last = segment.number_of(self.end.position)
         number = segment.number_of(self.published.position) + 1
         if number > last:
-            self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._engine.announce_spare, number, 0)
+            self._engine.allocator.announce(number, 0)
         later = [extent.number for extent in self._journal.segments.extents() if extent.number > last]
         self._journal.remove(later[::-1])  # so that there is never a gap
         disk.flush_directory(self._engine.current_location().directory)
@@ -234,7 +233,7 @@ class FollowerJournal:
         if self._engine.committer.wants_checkpoint:
             self._engine.checkpoint_later()
         if spare is None and segment.byte_of(self.published.position) > self._size >> 1:
-            self._engine.prepare_later()
+            self._engine.allocator.prepare_later()
 
     def _write(self, parts: Sequence[_Part], spare: int | None) -> None:
         """Write the rows of these parts, in one transaction."""

@@ -106,13 +106,13 @@ def test_uncommitted_frames_never_duplicate_an_offset(path: Path, tmp_path: Path
     """Killed between the journal's write and the index' commit, then a roll, then a rebuild: no offset twice."""
     store = kafkalite.connect(path)
     engine = engine_of(store)
-    engine._prepare_is_due = True
+    engine.allocator.is_preparing = True
     topic = store.topic("t")
     topic.append_many([b"committed"] * 10)
     with pytest.raises(Killed), Fault(2, Killed):
         engine.commit(append(*[b"orphan"] * 10))
     assert frames_of(path, LOG)[-1].position == engine.index.positions().tail
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     large = sized(engine.index.positions().segment_size)
     assert engine.commit(Operation([Append(LOG, large)])).offsets == [10]
     topic.append(b"last")

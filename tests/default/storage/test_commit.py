@@ -228,7 +228,7 @@ def test_duplicate_batch_does_not_roll_the_segment(engine: Engine) -> None:
     large = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)
     again = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)
     engine.commit(large)
-    engine._prepare(0, Deadline(60))
+    engine.allocator.prepare(0, Deadline(60))
     assert engine.commit(again).offsets == [0]
     engine.commit(append(b"1"))
     with engine.reading, engine.snapshot() as transaction:
@@ -332,7 +332,7 @@ def fill(engine: Engine, left: int) -> None:
     if room(engine) < 200_000:
         engine.commit(Operation([Append(9, sized(300_000))]))
     engine.commit(Operation([Append(9, sized(room(engine) - left))]))
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
 
 
 @pytest.mark.parametrize("more", [-64, -16, -9, -8, -7, -1, 0, 1, 7, 8, 9, 64])
@@ -402,7 +402,7 @@ def test_next_segment_is_requested_at_half_full(engine: Engine) -> None:
     assert not engine.committer.wants_segment
     engine.commit(Operation([Append(LOG, sized(200_000))]))
     assert engine.committer.wants_segment
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     assert engine.index.positions().spare_size == 2 * segment.FIRST_SIZE
     engine.commit(append(b"x"))
     assert not engine.committer.wants_segment
@@ -410,21 +410,21 @@ def test_next_segment_is_requested_at_half_full(engine: Engine) -> None:
 
 def test_no_roll_into_a_segment_that_is_being_enlarged(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its zeros would be written over what another process appends meanwhile."""
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     assert engine.index.positions().spare_size > 0
     sizes: list[int] = []
     noting = {"zeros", "reserve"}
     monkeypatch.setattr(
         disk, "on_step", lambda step: sizes.append(engine.index.positions().spare_size) if step in noting else None
     )
-    engine._prepare(3 << 20, Deadline(FORTY))
+    engine.allocator.prepare(3 << 20, Deadline(FORTY))
     assert sizes
     assert set(sizes) == {0}
     assert engine.index.positions().spare_size > 3 << 20
 
 
 def test_a_prepared_segment_that_is_too_small_is_made_larger(engine: Engine) -> None:
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     small = engine.index.positions().spare_size
     engine.commit(Operation([Append(LOG, sized(5 << 20))]))
     assert small < 5 << 20 <= engine.index.positions().segment_size
@@ -432,7 +432,7 @@ def test_a_prepared_segment_that_is_too_small_is_made_larger(engine: Engine) -> 
 
 def test_a_failed_condition_on_a_roll_leaves_the_tail_where_it_was(engine: Engine) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     tail = engine.index.positions().tail
     with pytest.raises(OffsetConflictError):
         engine.commit(Operation([Append(LOG, sized(300_000), None, 99)]))
@@ -443,7 +443,7 @@ def test_a_failed_condition_on_a_roll_leaves_the_tail_where_it_was(engine: Engin
 
 def test_a_group_that_begins_with_a_failed_condition_on_a_roll(engine: Engine) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     failing = Operation([Append(LOG, sized(300_000), None, 99)])
     others = [append(b"1"), Operation([Append(LOG, sized(200_000))]), append(b"2")]
     together(engine, failing, *others)
@@ -458,7 +458,7 @@ def test_a_group_that_begins_with_a_failed_condition_on_a_roll(engine: Engine) -
 @pytest.mark.parametrize("rolls", [False, True])
 def test_full_disk_raises_and_recovers(engine: Engine, monkeypatch: pytest.MonkeyPatch, code: int, rolls: bool) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     sealed = sized(300_000) if rolls else batch(b"x")
     with monkeypatch.context() as broken:
         broken.setattr(disk, "_pwritev", _raising(code))
@@ -471,7 +471,7 @@ def test_full_disk_raises_and_recovers(engine: Engine, monkeypatch: pytest.Monke
 @pytest.mark.parametrize("rolls", [False, True])
 def test_disk_error_is_translated_and_recovers(engine: Engine, monkeypatch: pytest.MonkeyPatch, rolls: bool) -> None:
     engine.commit(Operation([Append(LOG, sized(400_000))]))
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     sealed = sized(300_000) if rolls else batch(b"x")
     with monkeypatch.context() as broken:
         broken.setattr(disk, "_pwritev", _raising(errno.EIO))

@@ -101,7 +101,7 @@ def test_one_flush_covers_all_appends(engine: Engine, bad_disk: BadDisk) -> None
 
 def test_a_flush_after_a_roll_covers_both_segments(engine: Engine, bad_disk: BadDisk) -> None:
     engine.committer.submit([Operation([Append(LOG, sized(400_000))])], 60)
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     engine.committer.submit([Operation([Append(LOG, sized(300_000))])], 60)
     bad_disk.good = 0
     engine.flush()
@@ -246,7 +246,7 @@ def test_a_failed_flush_over_a_roll_writes_both_segments_again(
     engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]
 ) -> None:
     engine.committer.submit([Operation([Append(LOG, sized(400_000))])], 60)
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     engine.committer.submit([Operation([Append(LOG, sized(300_000))])], 60)
     bad_disk.broken, bad_disk.times = True, 1
     with pytest.raises(StoreFailedError):

@@ -315,10 +315,10 @@ def test_uncommitted_group_is_recovered_atomically(path: Path, tmp_path: Path) -
 def test_a_roll_killed_at_every_step(path: Path, tmp_path: Path, at: int) -> None:
     store = kafkalite.connect(path)
     engine = engine_of(store)
-    engine._prepare_is_due = True
+    engine.allocator.is_preparing = True
     large = b"x" * 400_000
     store.topic("t").append(large)
-    engine._prepare_now()
+    engine.allocator.prepare_ahead()
     with pytest.raises(Killed), Fault(at, Killed):
         engine.commit(Operation([Append(LOG, sized(300_000))]))
     place = copied(path, tmp_path, "copy")

@@ -166,7 +166,7 @@ def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_t
     store.delete_topic("burst")
     fill(lambda _: topic.append(VALUE))
     held = disk.path_size(resolve(path).reserve)
-    engine_of(store)._shrink_index()
+    engine_of(store).allocator._shrink_index()
     assert resolve(path).index.stat().st_size > 2 * MIB
     assert disk.path_size(resolve(path).reserve) == held
 
@@ -176,7 +176,7 @@ def test_an_index_within_its_first_map_is_not_copied(store: kafkalite.Store, pat
     topic = store.topic("t")
     topic.append_many([VALUE] * 20)
     before = disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)
-    engine_of(store)._shrink_index()
+    engine_of(store).allocator._shrink_index()
     assert (disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)) == before
 
 
@@ -296,7 +296,7 @@ def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkal
 @pytest.mark.slow
 def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite", max_store_bytes=BOUND, durability="none")
-    topic = store.topic("t")
+    topic = store.topic("t", merge_batches=False)
     count = fill(lambda _: topic.append(b"x" * 100))
     with store.share_group("g", topic) as queue:
         for record in queue.records(until="end"):

@@ -117,7 +117,7 @@ def roll(world: World) -> None:
 
 def prepare_spare(world: World) -> None:
     """The background thread's part of a roll."""
-    world.tasks.after(0, engine_of(world.store)._prepare_now)
+    world.tasks.after(0, engine_of(world.store).allocator.prepare_ahead)
     world.tasks.run()
 
 

@@ -91,7 +91,7 @@ def test_callbacks_run_in_the_order_of_the_records(store: kafkalite.Store) -> No
 
 
 def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(store: kafkalite.Store) -> None:
-    engine_of(store)._prepare_is_due = True  # so that the commit itself prepares the next segment
+    engine_of(store).allocator.is_preparing = True  # so that the commit itself prepares the next segment
     topic, called = store.topic("t"), threading.Event()
     topic.append(bytes(400_000))
     failed: list[str] = []

@@ -320,7 +320,7 @@ def test_records_can_be_deleted_when_the_disk_has_no_room_for_the_next_segment(
     open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path, segment_bytes=4 * SEGMENT_BYTES)
-    topic = store.topic("t")
+    topic = store.topic("t", merge_batches=False)
     fill(topic, 1)
     with monkeypatch.context() as patch:
         reserve = resolve(path).reserve

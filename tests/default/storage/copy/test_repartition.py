@@ -317,7 +317,7 @@ def test_a_copy_that_cannot_fit_is_refused_before_it_starts(site: Site, monkeypa
     copied: list[object] = []
     with monkeypatch.context() as patch:
         patch.setattr(disk, "free_bytes", lambda _: 3_000_000)
-        with pytest.raises(errors.StoreFullError, match="3000000 bytes are free"):
+        with pytest.raises(errors.StoreFullError, match="more bytes than the store has room for"):
             site.repartition(2, progress=lambda *counts: copied.append(counts))
     assert copied == []
 
@@ -327,7 +327,7 @@ def test_the_space_for_a_copy_includes_its_key_index(site: Site, monkeypatch: py
     keys = [b"%0100d" % number for number in range(10_000)]
     site.store.topic("t", key_index=True, compression_type="zstd").append_many([b""] * len(keys), keys=keys)
     monkeypatch.setattr(disk, "free_bytes", lambda _: 1_000_000)  # about the size of the keys
-    with pytest.raises(errors.StoreFullError, match="bytes are free"):
+    with pytest.raises(errors.StoreFullError, match="more bytes than the store has room for"):
         site.repartition(2)
 
 

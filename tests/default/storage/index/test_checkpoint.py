@@ -334,7 +334,7 @@ def test_closing_does_not_wait_for_the_log(
     monkeypatch.setattr(log(), "log", lambda *_, **__: (logs.set(), may_log.wait()))
     with ThreadPoolExecutor() as pool:
         try:
-            engine_of(store).prepare_later()
+            engine_of(store).allocator.prepare_later()
             background.finish(60)
             engine_of(store)._checkpoints.finish(0)  # starts the task without waiting for it
             assert logs.wait(60)

@@ -298,7 +298,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
     with kafkalite.connect(path) as store:
         store.topic("gone").append(b"1")
         store.delete_topic("gone")
-        engine_of(store)._prepare(0, Deadline(60))
+        engine_of(store).allocator.prepare(0, Deadline(60))
         (path / "notes.txt").write_text("mine")
         report = kafkalite.check(path)
         assert report.ok

@@ -1,0 +1,88 @@
+"""The rules for a store's disk space, as pure functions. `storage.space` measures the files, and applies the rules.
+
+Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So an operation
+leaves room for those of a higher `Priority`. Whatever writes a journal, online or offline, uses `segment_limit`.
+"""
+
+from typing import Final, NamedTuple
+
+from kafkalite.common.operation import Priority
+from kafkalite.config import KIB, MIB
+from kafkalite.storage.index.index_map import LOCK_FILE_SIZE
+from kafkalite.storage.journal import segment
+
+RESERVE_BYTES: Final = 2 * MIB
+"""The size of the reserve's file. A store gets one when it outgrows its first segment, or its index's first map."""
+RESERVED_FROM: Final = {
+    Priority.APPEND: RESERVE_BYTES,
+    Priority.COPYING: 3 * MIB // 2,
+    Priority.BOOKKEEPING: MIB,
+    Priority.DRAINING: MIB,
+    Priority.FREEING: 0,
+}
+"""The part of the reserve that each priority may not use."""
+SMALL_FILES_BYTES: Final = LOCK_FILE_SIZE + 192 * KIB
+"""Room for the index's lock file and for `run/`."""
+INDEX_STEP: Final = 256 * KIB
+SEGMENTS_PER_BOUND: Final = 32
+SEGMENTS_PER_FREE_SPACE: Final = 8
+
+
+class Usage(NamedTuple):
+    """A store's limits and sizes, in bytes. The reserve's file counts as free, and claims count as used."""
+
+    bound: int
+    """`max_store_bytes`, or 0 without one."""
+    segment_bytes: int
+    used: int
+    free: int
+    """The disk's free space."""
+    state: int = 0
+    """Scheduled records, offsets and retries. They must be written once more before their space is free."""
+
+
+def segment_limit(bound: int, segment_bytes: int, free: int) -> int:
+    """Return the size of the largest segment that the cleaner can still move. Only a larger commit gets more."""
+    most = min(segment_bytes, free // SEGMENTS_PER_FREE_SPACE, max(0, bound) // SEGMENTS_PER_BOUND or segment_bytes)
+    return max(segment.FIRST_SIZE, most - most % segment.UNIT)
+
+
+def room(usage: Usage, priority: Priority) -> int:
+    """Return how many more bytes an operation may take; negative if some of what it must leave is used.
+
+    That is the smaller of the disk's free space and the rest of the bound, after each has been reduced by:
+
+        priority      both                           the disk only   the bound only
+        APPEND        2 MiB + 2 * state + growth     small files     segment + letter
+        COPYING       1.5 MiB + 2 * state            -               segment
+        BOOKKEEPING   1 MiB + 2 * state              -               segment
+        DRAINING      1 MiB                          -               segment
+        FREEING       -                              -               -
+
+    *segment* is 1/32 of the bound, at most `segment_bytes`: the cleaner moves a whole one. *growth* is for the state
+    in the segment that is granted now: twice the smaller of state and segment. *letter* lets a dead letter of the
+    default maximum size fit: it grows from 0 to 1 MiB between bounds of 16 and 32 MiB.
+
+    A store can be larger than a bound that was set later. That bound then limits only APPEND.
+    """
+    bound, segment_bytes, used, free, state = usage
+    whole_segment = min(segment_bytes, bound // SEGMENTS_PER_BOUND)
+    kept = RESERVED_FROM[priority] + (2 * state if priority < Priority.DRAINING else 0)
+    left = bound - used - (whole_segment if priority < Priority.FREEING else 0)
+    if priority is Priority.APPEND:
+        kept += 2 * min(state, whole_segment)
+        free -= SMALL_FILES_BYTES
+        left -= min(MIB, max(0, bound // 16 - MIB))
+    is_bounded = bound and (used <= bound or priority is Priority.APPEND)
+    return (min(free, left) if is_bounded else free) - kept
+
+
+def may_fill_segment(usage: Usage, priority: Priority) -> bool:
+    """Return whether an operation may use the rest of a segment that a higher priority took from the reserve.
+
+    Consumers may, as long as a deletion has room: a cleaning frees what they write.
+    """
+    if priority <= Priority.COPYING:
+        return room(usage, priority) >= 0
+    left = room(usage, Priority.FREEING) - (2 * usage.state if priority < Priority.DRAINING else 0)
+    return priority is Priority.FREEING or left >= segment.FIRST_SIZE + INDEX_STEP

@@ -1,0 +1,231 @@
+"""A store with `max_store_bytes` can always be freed, and no maintenance leaves it unable to continue."""
+
+import contextlib
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import StoreFullError
+from kafkalite.api.store import engine_of
+from kafkalite.backup import Uploader, restore
+from kafkalite.config import MIB
+from kafkalite.storage.cleaner import key_deletion
+from kafkalite.storage.index import key_index
+from kafkalite.storage.journal.segment import FIRST_SIZE
+from kafkalite.system import clock
+from tests.conftest import OpenStore
+from tests.default.storage.test_space import BOUND, VALUE, bounded, fill, size_of
+from tests.kit.small_store import journal_files
+
+pytestmark = pytest.mark.slow
+
+
+class Gateway:
+    """A bounded store with a steady workload, and the model of its records."""
+
+    BOUND = 16 * MIB
+    DAMAGED = b"the record that a repair loses"
+
+    def __init__(self, open_store: OpenStore, path: Path, seed: int) -> None:
+        self.open_store, self.path, self.random = open_store, path, random.Random(seed)
+        self.store = store = open_store(path, max_store_bytes=self.BOUND, durability="none")
+        store.topic("readings", retention_bytes=MIB // 2)
+        store.topic("table", cleanup_policy="compact")
+        store.topic("damaged").append(self.DAMAGED)
+        self.archive = {b"%d" % number: self.random.randbytes(50_000) for number in range(80)}
+        for key, value in self.archive.items():
+            store.topic("archive").append(value, key=key)
+        self.readings: list[bytes] = []
+        self.table: dict[bytes, bytes] = {}
+
+    def work(self) -> None:
+        """Write more than the bound, and compare all topics with the model."""
+        readings, table, archive = map(self.store.topic, ("readings", "table", "archive"))
+        for _ in range(200):
+            self.readings.append(self.random.randbytes(self.random.randrange(180_000)))
+            end = readings.append(self.readings[-1]).offset + 1
+            key = b"%d" % self.random.randrange(20)
+            self.table[key] = self.random.randbytes(2000)
+            table.append(self.table[key], key=key)
+            self.store.admin.alter_offsets("g", {("readings", 0): end})
+        assert [one.value for one in readings.read()] == self.readings[readings.beginning_offsets()[0] :]
+        assert {one.key: one.value for one in table.read()} == self.table
+        assert sorted((one.key, one.value) for one in archive.read()) == sorted(self.archive.items())
+        assert size_of(self.path) <= self.BOUND
+
+    def fill(self) -> None:
+        burst = self.store.topic("burst")
+        for size in (100_000, 2000):
+            with contextlib.suppress(StoreFullError):
+                while True:
+                    burst.append(self.random.randbytes(size))
+
+    def offline(self, action: Callable[[], object]) -> None:
+        self.store.close()
+        try:
+            action()
+        finally:
+            self.store = self.open_store(self.path)
+
+    def backup(self) -> None:
+        self.path = self.path.with_stem("copy")
+        self.store.backup(self.path)
+        self.offline(lambda: None)
+
+    def check(self) -> None:
+        assert self.store.check().ok
+
+    def compact(self) -> None:
+        assert not self.store.compact().problems
+
+    def purge(self) -> None:
+        assert not self.store.compact(purge=True).problems
+
+    def vacuum(self) -> None:
+        self.offline(lambda: kafkalite.vacuum(self.path))
+
+    def repair(self) -> None:
+        def damage_and_repair() -> None:
+            for file in journal_files(self.path):
+                file.write_bytes(file.read_bytes().replace(self.DAMAGED, self.DAMAGED.upper()))
+            assert kafkalite.repair(self.path).kept
+            self.path = self.path.rename(self.path.with_stem("repaired"))  # `size_of` would count the original
+
+        self.offline(damage_and_repair)
+
+    def restore(self) -> None:
+        url = self.path.with_name("bucket").as_uri()
+        with contextlib.closing(Uploader(self.store, url)) as uploader:
+            uploader.sync()
+            for _ in range(0 if "burst" in self.store.topics() else 250):  # the log is larger than the bound
+                self.readings.append(bytes(100_000))
+                self.store.topic("readings").append(self.readings[-1])
+                uploader.sync()
+        self.path = self.path.with_stem("restored")
+        self.offline(lambda: restore(url, self.path))
+
+    def repartition(self) -> None:
+        is_full = "burst" in self.store.topics()
+        self.offline(lambda: kafkalite.repartition(self.path, "table", 2))
+        with pytest.raises(StoreFullError, match="more bytes") if is_full else contextlib.nullcontext():
+            self.offline(lambda: kafkalite.repartition(self.path, "archive", 3))
+
+
+@pytest.mark.parametrize("state", ["full", *(pytest.param(one, marks=pytest.mark.full) for one in ("steady", "freed"))])
+@pytest.mark.parametrize(
+    "maintenance", ["backup", "check", "compact", "purge", "vacuum", "repair", "restore", "repartition"]
+)
+def test_a_steady_workload_continues_after_maintenance(
+    open_store: OpenStore, path: Path, seed: int, maintenance: str, state: str
+) -> None:
+    gateway = Gateway(open_store, path, seed)
+    gateway.work()
+    if state != "steady":
+        gateway.fill()
+    if state == "freed":
+        gateway.store.delete_topic("burst")
+    getattr(gateway, maintenance)()
+    assert max(one.size for one in engine_of(gateway.store).journal.segments.extents()) == FIRST_SIZE
+    if state == "full":
+        gateway.store.delete_topic("burst")
+    gateway.work()
+
+
+def test_a_vacuum_moves_a_segment_that_is_too_large_for_the_bound(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
+    with store.transaction() as transaction:
+        for name in ("kept", "deleted") * 100:
+            transaction.send(store.topic(name), VALUE)
+    store.delete_topic("deleted")
+    with pytest.raises(StoreFullError, match="kafkalite vacuum"):
+        store.topic("more").append_many([VALUE] * 80)
+    store.close()
+    kafkalite.vacuum(path)
+    open_store(path).topic("more").append_many([VALUE] * 80)
+
+
+@pytest.mark.parametrize("partitions", [1, 20])
+def test_small_batches_are_merged_before_an_append_is_refused(
+    open_store: OpenStore, path: Path, partitions: int
+) -> None:
+    topic = open_store(path, max_store_bytes=BOUND, durability="none").topic("t", partitions=partitions)
+    values = [b"%3000d" % number for number in range(3000)]
+    with bounded(path):
+        for number, value in enumerate(values):
+            topic.append(value, partition=number % partitions)
+    assert all([one.value for one in topic.read(number)] == values[number::partitions] for number in range(partitions))
+
+
+@pytest.mark.parametrize("is_compressible", [True, False])
+def test_compact_merges_a_full_store_if_that_frees_space(
+    open_store: OpenStore, path: Path, is_compressible: bool
+) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    topic, value = store.topic("t", merge_batches=False), bytes if is_compressible else random.Random(1).randbytes
+    count = fill(lambda _: topic.append(value(3000)))
+    topic.alter(merge_batches=True)
+    with bounded(path):
+        merged = store.compact().merged
+    assert merged > 0.8 * count if is_compressible else not merged
+    assert (fill(lambda _: topic.append(VALUE)) > 50) == is_compressible
+
+
+def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
+    customers, clicks = store.topic("customers", key_index=True), store.topic("clicks")
+    for _ in range(12):
+        customers.append_many([VALUE * 4, b""], keys=[b"ann", b"bob"])
+    with contextlib.suppress(StoreFullError):
+        while True:
+            clicks.append(VALUE, timestamp_ms=clock.now_ms() - 10_000)
+    with pytest.raises(StoreFullError):
+        customers.delete_key(b"bob")
+    clicks.alter(retention_ms=1000)
+    assert customers.delete_key(b"bob") == 12
+    assert [one.key for one in customers.read()] == [b"ann"] * 12
+
+
+@pytest.mark.parametrize("cleanings", [1, key_deletion.UNLOCKED_ATTEMPTS])
+def test_the_cleaner_may_replace_the_batches_that_delete_key_has_read(
+    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch, cleanings: int
+) -> None:
+    store = open_store(path, durability="none")
+    topic, prepare, left = store.topic("t", key_index=True), key_deletion._Deletion.prepare, [*range(cleanings)]
+    for number in range(20):
+        topic.append(b"", key=b"%d" % (number % 5))
+
+    def prepare_and_clean(deletion: key_deletion._Deletion) -> None:
+        prepare(deletion)
+        if deletion._key == b"4" and left:
+            topic.delete_key(b"%d" % left.pop())
+            store.compact(purge=True)
+
+    monkeypatch.setattr(key_deletion._Deletion, "prepare", prepare_and_clean)
+    assert topic.delete_key(b"4") == 4
+    assert [one.offset for one in topic.read()] == [one for one in range(20) if cleanings <= one % 5 < 4]
+
+
+def test_the_cleaner_runs_while_a_key_index_is_built(
+    open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = open_store(path, durability="none")
+    topic, write, step = store.topic("t"), engine_of(store).locks.write, key_index.KeyIndexBuilder.step
+    keys = [b"%d" % (number % 5) for number in range(30)]
+    for key in keys:
+        topic.append(b"", key=key)
+    holding, merged = write.holding, []
+
+    def step_and_clean(timeout: float, call: Callable[..., object], *arguments: object) -> object:
+        if getattr(call, "__func__", None) is not step:
+            return holding(timeout, call, *arguments)
+        has_more = holding(timeout, call, *arguments, 0)
+        merged.append(store.compact(purge=True).merged)
+        return has_more
+
+    monkeypatch.setattr(write, "holding", step_and_clean)
+    topic.alter(key_index=True)
+    assert merged[0] == 30
+    assert [[one.offset for one in topic.read(key=key)] for key in keys[:5]] == [[*range(n, 30, 5)] for n in range(5)]
