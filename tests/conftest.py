@@ -46,6 +46,7 @@ from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit.ledger import Reporter
+from tests.kit.moving_batches import MovingBatches
 
 SEED_VARIABLE = "KAFKALITE_SEED"
 
@@ -141,6 +142,7 @@ def _works(command: tuple[str, ...]) -> bool:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--full", action="store_true", help="run all cases with new seeds, instead of a fixed sample")
+    parser.addoption("--moves", type=int, default=0, help="move batches this many times between a lookup and its read")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -154,6 +156,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if not is_full and has_much_memory():
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))  # where `tmp_path` is
     config.pluginmanager.register(Reporter(), "fault ledger")
+    if moves := config.getoption("moves"):
+        config.pluginmanager.register(MovingBatches(moves), "moving batches")
 
 
 def isolate_from_the_shell() -> None:

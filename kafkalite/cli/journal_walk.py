@@ -3,7 +3,7 @@
 Frames are read in journal order. After a frame that fails verification, the walk searches for the next valid one, and
 reports the bytes in between as `JournalDamage`. A segment ends where its successor says. Frames after that end were not
 accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
-unfinished write.
+unfinished write. If the cleaner frees a segment meanwhile, the walk finds its live batches in later segments.
 """
 
 import contextlib
@@ -44,7 +44,10 @@ class OpenJournal:
         self.place = place
         self.superblock = found
         self.journal = journal
-        extents = journal.segments.extents()
+        self._list_segments()
+
+    def _list_segments(self) -> None:
+        extents = self.journal.segments.extents()
         self.headers: list[Header] = []
         for header in [extent.header for extent in extents if extent.header]:
             while self.headers and header.skips(self.headers[-1].number):  # the cleaner is about to free it
@@ -70,11 +73,26 @@ class OpenJournal:
             if number not in {header.number for header in self.headers}:
                 existing = ", ".join(str(header.number) for header in self.headers)
                 raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {existing}")
-        for header in self.headers:
-            if not wanted or header.number in wanted:
-                yield from self._segment(header, self._successors.get(header))
+        number = 0
+        while header := next((one for one in self.headers if one.number > number), None):
+            number = header.number
+            if wanted and number not in wanted:
+                continue
+            try:
+                for found in self._segment(header, self._successors.get(header)):
+                    if isinstance(found, JournalDamage) and self._is_freed(number):
+                        break
+                    yield found
+            except CorruptRecordError:
+                if not self._is_freed(number):
+                    raise
         if not wanted:
+            self._list_segments()  # a prepared segment may have begun meanwhile
             yield from self._without_header()
+
+    def _is_freed(self, number: int) -> bool:
+        self._list_segments()
+        return any(header.skips(number) for header in self.headers)
 
     def _segment(self, header: Header, successor: Header | None) -> Iterator[Frame | JournalDamage]:
         at, chain = header.start, header.checksum

@@ -6,6 +6,7 @@ from typing import Final, TypeVar
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
+    CorruptRecordError,
     KafkaliteError,
     NotLeaderError,
     OffsetConflictError,
@@ -48,7 +49,7 @@ async def on_leader(
 
 def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
     """Describe an error to a client, without the store's path."""
-    kind = type(error)
+    kind = CorruptRecordError if isinstance(error, CorruptRecordError) else type(error)  # not an internal subclass
     if isinstance(error, RefusalError):
         kind = StorePermissionError if error.kafka_code in AUTHORIZATION_ERRORS.values() else ConfigError
     message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]

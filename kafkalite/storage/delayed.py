@@ -26,13 +26,14 @@ from kafkalite.common.operation import Append, Cancellation
 from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of, due_of_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MIB
-from kafkalite.errors import CorruptRecordError, InvalidTimestampError, NotScheduledError
+from kafkalite.errors import InvalidTimestampError, NotScheduledError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.storage import append_rules, internal_logs
+from kafkalite.storage.batch_reads import retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, secondary
 from kafkalite.storage.internal_logs import DELAYED_LOG
@@ -100,13 +101,7 @@ def _one_step(records: Iterator[Row]) -> list[Row]:
 
 def page(engine: Engine, queue: bytes, after: bytes = b"") -> list[Row]:
     """Return one step's worth of the scheduled records of a queue, after the key `after`."""
-    while True:
-        start = engine.read(Snapshot.log_start_offset, DELAYED_LOG)
-        try:
-            return engine.read(lambda snapshot: _one_step(queued(snapshot, engine.journal, queue, after)))
-        except CorruptRecordError:
-            if engine.read(Snapshot.log_start_offset, DELAYED_LOG) == start:  # else the cleaner has moved them
-                raise
+    return retrying(engine.read, lambda snapshot: _one_step(queued(snapshot, engine.journal, queue, after)))
 
 
 def count(engine: Engine, topic: TopicState) -> int:

@@ -25,11 +25,10 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
-from kafkalite.storage import catalog
+from kafkalite.storage import batch_reads, catalog
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.index import index
 from kafkalite.storage.index.secondary import LOCATION, SCHEDULED_ROWS
-from kafkalite.storage.journal import frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import clock
 
@@ -62,16 +61,17 @@ def records_of(
     transaction: lmdb.Transaction, journal: Journal, some: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the records of logs 1 to 4 that set these rows: the inverse of `rows`. Raises `CorruptRecordError`."""
-    starts: dict[int, int] = {}
+    batches: dict[int, index.BatchRow | None] = {}
     for key, value in some:
         if not key.startswith(SCHEDULED_ROWS):
             yield key[2:], value
             continue
         offset, at, size, digest, _ = LOCATION.unpack(value)
-        if offset not in starts and (found := index.batch_at(transaction, DELAYED_LOG, offset)):
-            starts[offset] = found.position + frame.HEADER_SIZE
-        if offset not in starts or hash64(stored := journal.read(starts[offset] + at, size)) != digest:
-            raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is damaged: repair the store")
+        row = batches[offset] = batches.get(offset) or index.batch_at(transaction, DELAYED_LOG, offset)
+        if row is None:
+            raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is missing: repair the store")
+        if hash64(stored := batch_reads.read_part(journal, DELAYED_LOG, row, at, size)) != digest:
+            raise batch_reads.unreadable(DELAYED_LOG, row, "a scheduled record in the batch")
         yield key[2:], stored
 
 

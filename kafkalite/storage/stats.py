@@ -16,7 +16,6 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from pathlib import Path
-from struct import Struct
 from typing import Final, NamedTuple
 
 import lmdb
@@ -27,10 +26,12 @@ from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedE
 from kafkalite.formats.records import batch, control
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
 from kafkalite.stats import PartitionStats, Stats
+from kafkalite.storage import batch_reads
+from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
-from kafkalite.storage.journal import frame, upload_state
+from kafkalite.storage.journal import upload_state
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
@@ -40,8 +41,6 @@ SNAPSHOT_SECONDS: Final = 0.003
 ROWS_PER_STEP: Final = 1000
 ROWS_PER_SUBTOTAL: Final = 100
 _TOTALS: Final = secondary.TOPIC_COUNT, secondary.PARTITION_COUNT
-_HEADER: Final = Struct(">q13xhi16xq6xi")
-"""Base offset, attributes, last offset delta, producer id and record count of a batch's header."""
 
 
 def collect_stats(engine: Engine) -> Stats:
@@ -102,8 +101,6 @@ class _Counted(NamedTuple):
     records: int = 0
     undecided: Mapping[int, int] = {}
     """The records of open transactions, by producer id."""
-    unreadable: int | None = None
-    """The position of a batch that could not be read. The cleaner may just have moved it, so it is tried twice."""
     is_damaged: bool = False
     appended: int = 0
     markers: int = 0
@@ -162,20 +159,22 @@ class PartitionWatch:
     def _count(self, log_ids: Sequence[int]) -> dict[int, _Counted]:
         engine, logs = self._engine, {log_id: self._logs.get(log_id, _Counted()) for log_id in log_ids}
         left = list(reversed(log_ids))
+
+        def count_some(snapshot: Snapshot) -> None:
+            deadline = Deadline(SNAPSHOT_SECONDS)
+            while left and not deadline.passed():
+                log_id = left[-1]
+                logs[log_id] = known = _current(snapshot.lmdb_transaction, engine.journal, log_id, logs[log_id])
+                rows = list(filter(snapshot.is_published, islice(snapshot.batches(log_id, known.end), ROWS_PER_STEP)))
+                logs[log_id] = _add_batches(engine.journal, log_id, known, rows) if rows else known
+                if len(rows) < ROWS_PER_STEP:
+                    left.pop()
+
         while left:
-            with engine.reading, engine.snapshot() as transaction:
-                published = engine.index.visible_positions(transaction).published
-                deadline = Deadline(SNAPSHOT_SECONDS)
-                while left and not deadline.passed():
-                    log_id = left[-1]
-                    known = _current(transaction, engine.journal, log_id, logs[log_id])
-                    rows = list(islice(index.batches(transaction, log_id, known.end), ROWS_PER_STEP))
-                    visible = [row for row in rows if row.position < published or row.is_copy]
-                    logs[log_id] = _add_batches(engine.journal, known, visible) if visible else known
-                    if logs[log_id].unreadable != known.unreadable:
-                        break
-                    if len(visible) < ROWS_PER_STEP:
-                        left.pop()
+            try:
+                retrying(engine.read, count_some)
+            except UnreadableBatchError as error:
+                logs[error.log_id] = logs[error.log_id]._replace(is_damaged=True)
         return logs
 
 
@@ -201,22 +200,28 @@ def _current(transaction: lmdb.Transaction, journal: Journal, log_id: int, known
     if cleaned != known.cleaned or known.is_damaged or not subtotals:
         return restarted
     end, size, records = subtotals[0]
-    head = _add_batches(journal, restarted, list(islice(index.batches(transaction, log_id, start, end), ROWS_PER_STEP)))
-    if head.end != end or head.undecided:
+    rows = list(islice(index.batches(transaction, log_id, start, end), ROWS_PER_STEP))
+    head = _add_batches(journal, log_id, restarted, rows)
+    if head.end != end or head.undecided or head.is_damaged:
         return restarted
     return known._replace(start=start, subtotals=subtotals, removed=(size - head.size, records - head.records))
 
 
-def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) -> _Counted:
-    """Count a log's next batches. Stop before one that is unreadable for the first time."""
-    end, size, records, undecided, unreadable, is_damaged, appended, markers, appended_end = known[2:11]
+def _add_batches(journal: Journal, log_id: int, known: _Counted, rows: Sequence[BatchRow]) -> _Counted:
+    """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged."""
+    end, size, records, undecided, is_damaged, appended, markers, appended_end = known[2:10]
     undecided, subtotals, since_subtotal = dict(undecided), [], known.rows
     for row in rows:
         is_new = row.last_offset >= appended_end
         try:
-            attributes, producer_id, count = _summary(journal, row, end)
+            base_offset, attributes, producer_id, count = batch_reads.read_summary(journal, log_id, row)
+            if base_offset < end and base_offset + count > row.last_offset:
+                count -= end - base_offset
+            elif base_offset < end:
+                count -= bisect_left(batch.decode(batch_reads.read(journal, log_id, row))[1].offsets, end)
             if attributes & CONTROL:
-                kind = _control_type(journal, row)
+                view = batch_reads.read(journal, log_id, row)
+                kind = control.decode(parse(view), view[HEADER_SIZE:]).type
                 decided = undecided.pop(producer_id, 0) if kind in (control.COMMIT, control.ABORT) else 0
                 records += decided if kind == control.COMMIT else 0
                 markers += is_new
@@ -224,10 +229,10 @@ def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) ->
                 undecided[producer_id] = undecided.get(producer_id, 0) + count
             else:
                 records += count
+        except UnreadableBatchError:
+            if not is_damaged:
+                raise
         except (CorruptRecordError, UnsupportedError):
-            if not is_damaged and unreadable != row.position:
-                unreadable = row.position
-                break
             is_damaged = True
         end = row.last_offset + 1
         size += row.length
@@ -238,24 +243,6 @@ def _add_batches(journal: Journal, known: _Counted, rows: Sequence[BatchRow]) ->
             subtotals.append((end, size, records))
             since_subtotal = 0
     return _Counted(
-        known.cleaned, known.start, end, size, records, undecided, unreadable, is_damaged, appended, markers,
+        known.cleaned, known.start, end, size, records, undecided, is_damaged, appended, markers,
         max(end, appended_end), known.subtotals + tuple(subtotals), since_subtotal, known.removed,
     )  # fmt: skip
-
-
-def _summary(journal: Journal, row: BatchRow, start: int) -> tuple[int, int, int]:
-    """Return a batch's attributes, its producer id, and the number of its records from offset `start` on."""
-    position = row.position + frame.HEADER_SIZE
-    base_offset, attributes, delta, producer_id, count = _HEADER.unpack(journal.read(position, HEADER_SIZE))
-    if base_offset + delta != row.last_offset or not 0 <= count <= delta + 1:
-        raise CorruptRecordError(f"the batch at {position:#x} does not match the index")
-    if base_offset < start and count == delta + 1:
-        count -= start - base_offset
-    elif base_offset < start:
-        count -= bisect_left(batch.decode(journal.read(position, row.length))[1].offsets, start)
-    return attributes, producer_id, count
-
-
-def _control_type(journal: Journal, row: BatchRow) -> int:
-    data = journal.read(row.position + frame.HEADER_SIZE, row.length)
-    return control.decode(parse(data), memoryview(data)[HEADER_SIZE:]).type

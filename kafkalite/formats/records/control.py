@@ -23,6 +23,8 @@ VALUE: Final = Struct(">hi")
 VERSION: Final = 0
 ABORT: Final = 0
 COMMIT: Final = 1
+MARKER_SIZE: Final = 81
+"""The bytes of every batch that `encode` returns. A damaged batch of another size was not a marker."""
 
 
 class Marker(NamedTuple):

@@ -14,25 +14,34 @@ class Markers:
         self.start = first.base_offset
         self.end = first.last_offset + 1  # its first records may be removed by now, so a read cannot start there
         self._by_producer: dict[int, list[tuple[int, bool]]] = {}
+        self._damaged: list[int] = []
         self.count = 0
         """The number of control batches."""
 
-    def add(self, last_offset: int, view: bytes | memoryview | None) -> None:
-        """Add the next batch. An unreadable one decides nothing; a reader that reaches it reports the damage."""
-        self.end = last_offset + 1
-        envelope = parse(view) if view is not None else None
-        if envelope is None or view is None or not envelope.is_control:
-            return
-        kind = control.decode(envelope, memoryview(view)[HEADER_SIZE:]).type
+    def add(self, last_offset: int, view: bytes | memoryview) -> None:
+        """Add the next batch."""
+        envelope = parse(view)
+        kind = control.decode(envelope, memoryview(view)[HEADER_SIZE:]).type if envelope.is_control else None
         if kind in (control.ABORT, control.COMMIT):
-            found = self._by_producer.setdefault(envelope.producer_id, [])
-            found.append((last_offset, kind == control.COMMIT))
+            self._by_producer.setdefault(envelope.producer_id, []).append((last_offset, kind == control.COMMIT))
             self.count += 1
+        self.end = last_offset + 1  # last, so that an interrupted call does not skip a marker
+
+    def add_damaged(self, last_offset: int, size: int) -> None:
+        """Add the next batch, which cannot be read. If it has the size of a marker, it may be any producer's."""
+        if size == control.MARKER_SIZE:
+            self._damaged.append(last_offset)
+        self.end = last_offset + 1
+
+    def damage_after(self, envelope: Envelope) -> int | None:
+        """Return the offset of the first damaged batch after a batch that may be a marker."""
+        return next((offset for offset in self._damaged if offset > envelope.last_offset), None)
 
     def is_committed(self, envelope: Envelope) -> bool | None:
         """Return the type of the producer's first control batch after a batch: commit or abort; None if there is none
-        yet.
+        yet, or if damage may hide it.
         """
         found = self._by_producer.get(envelope.producer_id, ())
         at = bisect_left(found, (envelope.base_offset, False))
-        return found[at][1] if at < len(found) else None
+        damage = self.damage_after(envelope) if self._damaged else None
+        return found[at][1] if at < len(found) and (damage is None or found[at][0] < damage) else None

@@ -1,19 +1,20 @@
 """Reads the batches of a log from an offset on, and returns their columns.
 
 A lookup takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
-each batch is copied out of the journal's map. The copy is verified, compared with the index, and decoded. On a mismatch
-the position is looked up once more, because the cleaner may have moved the batch; only an unchanged position means
-corruption. `next_run` also adds the small batches that follow (`formats.records.runs`), and stops before a mismatch.
+each batch is copied out of the journal's map. The copy is verified and decoded. If the cleaner has moved the batch, it
+is looked up again (`storage.batch_reads`). `next_run` also adds the small batches that follow (`formats.records.runs`),
+and stops before an unreadable one.
 
 Batches of a transaction over the wire have the transactional bit, and a later control batch of the same producer
 decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that is
 undecided: Kafka's last stable offset. On the first such batch it reads ahead for control batches, each batch of the log
 once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
-bit clear, which costs one test.
+bit clear, which costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
 """
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -21,9 +22,11 @@ from typing import Final, NamedTuple
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch, runs
-from kafkalite.formats.records.envelope import CONTROL, FIELDS, HEADER_SIZE, PREFIX_SIZE, TRANSACTIONAL, Envelope, parse
+from kafkalite.formats.records.envelope import CONTROL, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
+from kafkalite.storage import batch_reads
+from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
@@ -67,7 +70,7 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
         has_transactions = snapshot.log_end_offset(TRANSACTION_LOG) > 0
         return rows, list(ending_transactions(engine, snapshot, topic, partitions)) if has_transactions else []
 
-    rows, begins = engine.read(find)
+    rows, begins = retrying(engine.read, find)
     for number, begin in begins + [one for row in rows for one in _transaction(*row, topic)[1].items()]:
         if number in found:
             start, end = found[number]
@@ -81,21 +84,18 @@ def ending_transactions(
     """Yield a partition and a first offset for each transaction whose marker is appended, but not yet published.
 
     Readers still wait at such a transaction, but the index already has its final state. So this looks up its last
-    published state in the transaction log.
+    published state in the transaction log. Take the snapshot within `retrying`.
     """
     if snapshot.positions.published >= snapshot.positions.tail:
         return
     producers = set()
     for log_id in map(topic.log_id, partitions):
         for row in takewhile(lambda one: not snapshot.is_published(one), snapshot.batches_backward(log_id)):
-            attributes, _, _, _, producer_id, *_ = _fields(engine, row)
+            _, attributes, producer_id, _ = batch_reads.read_summary(engine.journal, log_id, row)
             if attributes & CONTROL:
                 producers.add(producer_id)
     for row in filter(snapshot.is_published, snapshot.batches_backward(TRANSACTION_LOG)) if producers else ():
-        view = read_batch(engine, TRANSACTION_LOG, row)
-        if view is None:
-            raise CorruptRecordError(f"offset {row.last_offset} of the transaction log is damaged: check the store")
-        columns = batch.decode(view)[1]
+        columns = batch.decode(batch_reads.read(engine.journal, TRANSACTION_LOG, row))[1]
         for key, value in zip(reversed(columns.keys), reversed(columns.values), strict=True):
             producer_id, begins = _transaction(key, value, topic) if key and value else (-1, {})
             if producer_id in producers:
@@ -127,7 +127,7 @@ def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int
         return 0
     reader = LogReader(engine, topic, partition, offset, offset + 1)
     try:
-        if reader.has_next() and reader.is_next_full():
+        if retrying(reader.is_next_full):
             return end - offset
         while (found := reader.next_batch()) is not None:
             if found.columns.offsets and found.columns.offsets[-1] >= offset:
@@ -189,12 +189,12 @@ class LogReader:
         return bool(self._rows) or self._look_up()
 
     def is_next_full(self) -> bool:
-        """Return whether the next batch has a visible record at each of its offsets. Call `has_next` first.
-
-        This reads only the batch's header, and does not verify it.
-        """
-        attributes, last_offset_delta, *_, count = _fields(self._engine, self._rows[-1])
-        return not attributes & (TRANSACTIONAL | CONTROL) and count == last_offset_delta + 1
+        """Look up the next batch, and return whether its header shows a visible record at each of its offsets."""
+        if not self._look_up():
+            return False
+        row = self._rows[-1]
+        base_offset, attributes, _, count = batch_reads.read_summary(self._engine.journal, self.log_id, row)
+        return not attributes & (TRANSACTIONAL | CONTROL) and base_offset + count > row.last_offset
 
     def next_batch(self) -> FetchedBatch | None:
         """Return the next batch, including any records before `offset`, or None at the end. Advance `offset`.
@@ -204,28 +204,30 @@ class LogReader:
         `UnknownTopicError`. After a system error, the next call reads the same batch again.
         """
         start = self.offset
-        while (found := self._next()) is not None:
-            if not found.envelope.attributes & (TRANSACTIONAL | CONTROL) or not self.reads_committed:
-                break
+        while True:
+            try:
+                found = retrying(self._next)
+            except UnreadableBatchError as error:
+                position = error.row.position
+                problem = f"segment {position >> 32}, byte {position & 0xFFFFFFFF} does not hold the acknowledged batch"
+                first, self.offset = self.offset, error.row.last_offset + 1
+                raise damaged(self._topic, self.partition, first, error.row.last_offset, problem) from None
+            if found is None or not found.envelope.attributes & (TRANSACTIONAL | CONTROL) or not self.reads_committed:
+                return found
             if found.envelope.is_control:
                 continue
             try:
                 is_committed = self.is_committed(found.envelope)
-                is_compacted = is_committed is not None and not self.is_uncompacted(found.envelope)
+            except CorruptRecordError:
+                raise  # the next call continues after this batch
             except BaseException:
                 self.seek(max(start, found.envelope.base_offset))  # the next call reads this batch again
                 raise
-            if is_compacted:
-                self.seek(max(start, found.envelope.base_offset))
-                continue
             if is_committed:
-                break
+                return found
             if is_committed is None:
                 self.offset = max(start, found.envelope.base_offset)
-                self._undecided = found.envelope
-                if not self._look_up():
-                    return None
-        return found
+                self._undecided, self._rows = found.envelope, []
 
     def next_run(self, end: int | None = None) -> FetchedBatch | None:
         """Like `next_batch`, but add the small batches that follow in the same lookup, and end before `end`."""
@@ -247,35 +249,49 @@ class LogReader:
         return FetchedBatch(envelope, columns)
 
     def is_committed(self, envelope: Envelope) -> bool | None:
-        """Return whether a transactional batch of this log was committed, or None if it is undecided.
+        """Return whether a transactional batch of this log was committed.
 
-        The result is valid only if `is_uncompacted` is true afterward.
+        Return None if it is undecided, or if compaction has replaced it: its marker may be gone, and the next one
+        belongs to another transaction. Raises `CorruptRecordError` if a damaged batch may have been its marker.
         """
         if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
             self._markers = Markers(envelope)
-        return self._markers.is_committed(envelope) if self._scan(envelope) else None
+        if not self._scan(envelope) or not self._is_current(envelope):
+            return None
+        is_committed = self._markers.is_committed(envelope)
+        if is_committed is None:
+            marker = self._markers.damage_after(envelope)
+            problem = f"the outcome of their transaction is unknown: offset {marker} is damaged, and may be its marker"
+            raise damaged(self._topic, self.partition, envelope.base_offset, envelope.last_offset, problem)
+        return is_committed
 
-    def is_uncompacted(self, envelope: Envelope) -> bool:
-        """Return whether compaction has not yet reached a transactional batch, and therefore its marker.
-
-        Otherwise the outcome may have come from the marker of the producer's next transaction.
-        """
-        row = batch_at(self._engine, self._topic, self.partition, envelope.base_offset)
-        if row is None or not row.is_copy:
-            return row is not None
-        header = self._header(row)
-        return header is not None and header.is_transactional
+    def _is_current(self, envelope: Envelope) -> bool:
+        """Return whether the log still has a transactional batch that was read earlier, at any position."""
+        row = _batch_at(self._engine, self.log_id, envelope.base_offset)
+        if row is not None and not row.is_copy:
+            return row.last_offset == envelope.last_offset
+        with suppress(CorruptRecordError):  # reading it again reports that
+            header = header_at(self._engine, self.log_id, envelope.base_offset)
+            return header is not None and header.is_transactional and header.last_offset == envelope.last_offset
+        return False
 
     def _scan(self, envelope: Envelope) -> bool:
-        """Read ahead until the batch is decided or the log ends. Return whether it is decided."""
+        """Read ahead to the batch's marker, or to damage that may hide it. Return False if the log ends first."""
         markers = self._markers
         assert markers is not None
-        while markers.is_committed(envelope) is None:
+
+        def read_ahead() -> bool:
             rows = self._published(markers.end)
-            if not rows:
-                return False
             for row in rows:
-                markers.add(row.last_offset, read_batch(self._engine, self.log_id, row))
+                markers.add(row.last_offset, batch_reads.read(self._engine.journal, self.log_id, row))
+            return bool(rows)
+
+        while markers.is_committed(envelope) is None and markers.damage_after(envelope) is None:
+            try:
+                if not retrying(read_ahead):
+                    return False
+            except UnreadableBatchError as error:
+                markers.add_damaged(error.row.last_offset, error.row.length)
         return True
 
     def _next(self) -> FetchedBatch | None:
@@ -283,40 +299,25 @@ class LogReader:
             return None
         try:
             row = self._rows.pop()
-            found = self._read(row)
-            if found is None:
-                self._rows.clear()
-                if not self._look_up():
-                    return None
-                row = self._rows.pop()
-                found = self._read(row)
-                if found is None:
-                    raise CorruptRecordError(self._damaged(row))
-            self.offset = found.envelope.last_offset + 1
-        except CorruptRecordError:
-            self.offset = row.last_offset + 1  # the next call continues after the damage
-            raise
-        except BaseException:
+            found = FetchedBatch(*batch.decode(batch_reads.read(self._engine.journal, self.log_id, row)))
+            if found.envelope.last_offset != row.last_offset:
+                raise batch_reads.unreadable(self.log_id, row)
+            self.offset = row.last_offset + 1
+        except BaseException as error:
             self._rows.clear()  # the next call looks this batch up again
+            if type(error) is CorruptRecordError:  # it is in place, but cannot be decoded
+                self.offset = row.last_offset + 1
             raise
         return found
 
-    def _damaged(self, row: BatchRow) -> str:
-        return (
-            f"topic {self._topic.name!r}, partition {self.partition}, offsets {self.offset} to {row.last_offset}: "
-            f"segment {row.position >> 32}, byte {row.position & 0xFFFFFFFF} does not hold the batch that was "
-            "acknowledged. `kafkalite check` locates the damage. Continue reading after it, restore a backup, or save "
-            "the undamaged records with `kafkalite repair`"
-        )
-
     def _look_up(self) -> bool:
         """Look up the positions of the next batches; return whether there are any."""
-        awaits, self._rows = self._undecided, []
-        is_decided = awaits is None or self._scan(awaits)
+        awaits, self._undecided, self._rows = self._undecided, None, []
+        is_waiting = awaits is not None and not self._scan(awaits) and self._is_current(awaits)
         rows = self._published(self.offset)
-        if not is_decided and rows and self._header(rows[0]) == awaits:
+        if is_waiting:
+            self._undecided = awaits
             return self._is_abandoned() and self._look_up()
-        self._undecided = None  # decided, or compaction made plain records of it, and removed the control batch
         rows.reverse()
         self._rows = rows
         return bool(rows)
@@ -330,10 +331,6 @@ class LogReader:
         from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
 
         return abort_abandoned(self._engine)
-
-    def _header(self, row: BatchRow) -> Envelope | None:
-        view = read_batch(self._engine, self.log_id, row)
-        return None if view is None else parse(view)
 
     def _published(self, offset: int) -> list[BatchRow]:
         """Return the rows of the next published batches, starting at an offset."""
@@ -361,33 +358,32 @@ class LogReader:
                 break
         return snapshot.log_start_offset(self.log_id), rows
 
-    def _read(self, row: BatchRow) -> FetchedBatch | None:
-        """Return the batch that a row refers to, or None if the journal has other bytes there."""
-        view = read_batch(self._engine, self.log_id, row)
-        if view is None:
-            return None
-        envelope, columns = batch.decode(view)
-        if envelope.last_offset != row.last_offset:
-            return None
-        return FetchedBatch(envelope, columns)
+
+def damaged(topic: TopicState, partition: int, first: int, last: int, problem: str) -> CorruptRecordError:
+    """Return the error for offsets that cannot be delivered."""
+    return CorruptRecordError(
+        f"topic {topic.name!r}, partition {partition}, offsets {first} to {last}: {problem}. `kafkalite check` locates "
+        f"the damage. Continue reading at offset {last + 1}, restore a backup, or save the undamaged records with "
+        "`kafkalite repair`"
+    )
 
 
-def _fields(engine: Engine, row: BatchRow) -> tuple[int, ...]:
-    """Return the `FIELDS` of a batch's header, without verifying them."""
-    return FIELDS.unpack_from(engine.journal.read(row.position + frame.HEADER_SIZE, HEADER_SIZE), PREFIX_SIZE)
+def header_at(engine: Engine, log_id: int, offset: int) -> Envelope | None:
+    """Return the header of the first batch that ends at or after an offset. Raises `CorruptRecordError`."""
+
+    def attempt() -> Envelope | None:
+        row = _batch_at(engine, log_id, offset)
+        return None if row is None else parse(batch_reads.read(engine.journal, log_id, row))
+
+    return retrying(attempt)
 
 
-def read_batch(engine: Engine, log_id: int, row: BatchRow) -> memoryview | None:
-    """Return the verified bytes of the batch that a row refers to, or None if the journal has other bytes there."""
-    try:
-        data = engine.journal.read(row.position, frame.HEADER_SIZE + row.length)
-    except CorruptRecordError:
-        return None
-    return frame.batch_of(data, row.position, log_id)
+def _batch_at(engine: Engine, log_id: int, offset: int) -> BatchRow | None:
+    return engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
 
 
 def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) -> Iterator[memoryview]:
-    """Yield verified batches as `read_batch` does, while they are small, undamaged, and end before the offset `end`."""
+    """Yield verified batches while they are small, readable, and end before the offset `end`."""
     data, start, stop = memoryview(b""), 0, 0
     for number, (last_offset, position, length, _, _) in enumerate(rows):
         if last_offset >= end or length > runs.MAX_BATCH_BYTES:
@@ -435,11 +431,6 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
             if timestamp >= timestamp_ms and offset >= start:
                 return offset, timestamp
     return end, None
-
-
-def batch_at(engine: Engine, topic: TopicState, partition: int, offset: int) -> BatchRow | None:
-    """Return the index row of a partition's first batch whose last offset is at or after `offset`."""
-    return engine.read(lambda snapshot: next(snapshot.batches(topic.log_id(partition), offset), None))
 
 
 def between(columns: Columns, start: int, end: int | None) -> Columns:

@@ -21,6 +21,8 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import LocalReader, PartitionReader
+from kafkalite.storage import batch_reads
+from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -43,25 +45,23 @@ class _Found(NamedTuple):
 
 def history(engine: Engine, source: Source, wanted: KeyRange, *, flushes: bool = False) -> KeyPage:
     """Return the first records of a key. If it `flushes`, that includes those that were not published yet."""
-    missing = None
-    while True:
+    page: KeyPage
+    batches: Sequence[tuple[BatchRow, list[int]]] = ()
+
+    def attempt() -> KeyPage:
+        nonlocal page, batches
         page, batches, is_published = engine.read(_find, source.topic, wanted, flushes)
         if not is_published:
             engine.flush()
-        if not batches:
-            return page
-        records, count = _read(engine, source, page.partition, batches)
-        if count:
-            return page._replace(records=records, start=batches[count][1][0] if count < len(batches) else page.start)
-        row, offsets = batches[0]
-        if row == missing:  # otherwise the cleaner may just have moved or removed it
-            damage = (
-                f"topic {source.topic.name!r}, partition {page.partition}: the batch with offset {offsets[0]} is "
-                "damaged. `kafkalite check` locates the damage. Continue reading after it, restore a backup, or save "
-                "the undamaged records with `kafkalite repair`"
-            )
-            return page._replace(start=min(row.last_offset + 1, page.end), damage=damage)
-        missing = row
+        return _read(engine, source, page, batches) if batches else page
+
+    try:
+        return retrying(attempt)
+    except UnreadableBatchError:
+        row, (first, *_) = batches[0]
+        problem = f"the batch with offset {first} is damaged"
+        damage = log_reader.damaged(source.topic, page.partition, first, row.last_offset, problem)
+        return page._replace(start=min(row.last_offset + 1, page.end), damage=str(damage))
 
 
 def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool) -> _Found:
@@ -89,19 +89,19 @@ def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool)
     return _Found(page, batches, not batches or snapshot.is_published(batches[-1][0]))
 
 
-def _read(
-    engine: Engine, source: Source, partition: int, batches: Sequence[tuple[BatchRow, list[int]]]
-) -> tuple[list[Fetched], int]:
-    """Return the records of the first batches, and how many batches these are. They end before an unreadable one."""
-    log_id, size, count = source.topic.log_id(partition), 0, 0
+def _read(engine: Engine, source: Source, page: KeyPage, batches: Sequence[tuple[BatchRow, list[int]]]) -> KeyPage:
+    """Fill a page with the records of the first batches, at least one. They end before an unreadable one."""
+    log_id, size, count = source.topic.log_id(page.partition), 0, 0
     runs: list[tuple[tuple[int, int], list[Any]]] = []
     for row, offsets in batches:
-        try:
-            if size > PAGE_BYTES or (view := log_reader.read_batch(engine, log_id, row)) is None:
-                break
-            envelope, records = batch.records_at(view, offsets)
-        except CorruptRecordError:
+        if size > PAGE_BYTES:
             break
+        try:
+            envelope, records = batch.records_at(batch_reads.read(engine.journal, log_id, row), offsets)
+        except CorruptRecordError as error:
+            if count:
+                break
+            raise batch_reads.unreadable(log_id, row) from error
         kind = envelope.leader_epoch, envelope.attributes & LOG_APPEND_TIME
         if not runs or runs[-1][0] != kind:
             runs.append((kind, []))
@@ -110,11 +110,11 @@ def _read(
             size += len(key) + len(value or b"") + (sum(len(one or b"") for _, one in headers) if headers else 0)
         count += 1
     fetched = [
-        Fetched(source, partition, Columns(*zip(*records, strict=True)), epoch, bool(is_log_append_time))
+        Fetched(source, page.partition, Columns(*zip(*records, strict=True)), epoch, bool(is_log_append_time))
         for (epoch, is_log_append_time), records in runs
         if records
     ]
-    return fetched, count
+    return KeyPage(page.partition, fetched, batches[count][1][0] if count < len(batches) else page.start, page.end)
 
 
 def _publish_all(engine: Engine) -> None:

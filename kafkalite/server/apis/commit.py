@@ -6,6 +6,7 @@ An expectation needs READ on its topic, because a conflict reveals whether a key
 
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache, partial
 
 from kafkalite.common.encoder import missing_key, too_large
@@ -15,6 +16,7 @@ from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id, n
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
+    CorruptRecordError,
     InvalidRecordError,
     InvalidRequestError,
     InvalidTimestampError,
@@ -291,10 +293,10 @@ def _result(pending: PendingCommit, call: Call) -> CommitResult:
 
 
 def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
-    """Return the maximum timestamp of the batch at an offset, or -1 if it has been removed."""
-    row = engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
-    batch = None if row is None else log_reader.read_batch(engine, log_id, row)
-    header = None if batch is None else envelope.parse(batch)
+    """Return the maximum timestamp of the batch at an offset, or -1 if it has been removed or is damaged."""
+    header = None
+    with suppress(CorruptRecordError):
+        header = log_reader.header_at(engine, log_id, offset)
     return header.max_timestamp if header is not None and header.base_offset == offset else -1
 
 

@@ -33,6 +33,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.storage import group_config
+from kafkalite.storage.batch_reads import retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -258,11 +259,12 @@ class ServedMember:
         if not self._reads_committed:
             return self._state.ends(list(keys))
         engine, transactions = self._engine, self._logs.transactions
-        return engine.read(
+        return retrying(
+            engine.read,
             lambda snapshot: {
                 key: transactions.stable_end(snapshot, key.topic, key.partition, snapshot.high_watermark(key.log_id))
                 for key in keys
-            }
+            },
         )
 
     @property

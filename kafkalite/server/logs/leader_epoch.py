@@ -9,17 +9,13 @@ with the end of the epoch that it read last.
 from typing import Final
 
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import CorruptRecordError
-from kafkalite.formats.records.envelope import Envelope, parse
-from kafkalite.local.read.log_reader import bounds, read_batch
+from kafkalite.local.read.log_reader import bounds, header_at
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.storage.engine import Engine
 
 UNSPECIFIED: Final = -1
 NOT_LEADING: Final = -2
 """Replaces the current epoch when another host is the leader."""
-MAX_ATTEMPTS: Final = 3
-"""How many times a batch is looked up if the cleaner keeps moving it."""
 
 
 def epoch_error_code(requested: int, current: int) -> int:
@@ -37,7 +33,7 @@ def epoch_end_offset(engine: Engine, topic: TopicState, partition: int, epoch: i
     low, high = bounds(engine, topic, [partition])[partition]
     while low < high:  # epochs rise with the offsets: bisect to the first later one
         middle = (low + high) // 2
-        found = _batch_at(engine, log_id, middle)
+        found = header_at(engine, log_id, middle)
         if found is None:
             high = middle
         elif found.leader_epoch > epoch:
@@ -45,13 +41,3 @@ def epoch_end_offset(engine: Engine, topic: TopicState, partition: int, epoch: i
         else:
             low = found.last_offset + 1
     return low
-
-
-def _batch_at(engine: Engine, log_id: int, offset: int) -> Envelope | None:
-    """Return the header of the first batch that ends at or after an offset."""
-    for _ in range(MAX_ATTEMPTS):
-        row = engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
-        view = None if row is None else read_batch(engine, log_id, row)
-        if row is None or view is not None:
-            return None if view is None else parse(view)
-    raise CorruptRecordError(f"log {log_id}: the batch with offset {offset} is damaged")

@@ -45,6 +45,8 @@ from kafkalite.server.logs import produce_rules
 from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
 from kafkalite.server.logs.transactions import TransactionalProducer, Transactions
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.storage import batch_reads
+from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.changes import Changes
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index.index import BatchRow
@@ -312,33 +314,38 @@ class PartitionLogs:
 
     def _fetch(self, wanted: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
         log_id = wanted.topic.log_id(wanted.partition)
+        try:
+            fetched = retrying(self._read, wanted, log_id, room, reads_committed)
+        except UnreadableBatchError as error:
+            self._report_damage()
+            if error.log_id != log_id:
+                raise
+            last, problem = error.row.last_offset, f"the batch at offset {wanted.offset} is damaged"
+            raise log_reader.damaged(wanted.topic, wanted.partition, wanted.offset, last, problem) from None
+        return self._committed(wanted, fetched) if reads_committed else fetched
+
+    def _report_damage(self) -> None:
+        if self._on_damage is not None:
+            self._on_damage()
+
+    def _read(self, wanted: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
         found, rows = self._look_up(wanted, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
         size = joined = 0
         while (number := len(batches) + joined) < len(rows):
-            row = rows[number]
-            batch = log_reader.read_batch(self._engine, log_id, row)
-            if batch is not None:
-                converted, added = self._convert(wanted, batch, rows, number, room.max_bytes - size)
-                size += len(converted)  # more than it has in the journal if it was compressed there
-                if size > room.max_bytes and (batches or not room.is_first):
-                    break
-                batches.append(converted)
-                joined += added
-            elif batches:
-                break  # the next fetch begins here
-            elif row not in self._look_up(wanted, log_id, room, reads_committed)[1]:
-                return self._fetch(wanted, room, reads_committed)  # it was just removed
-            else:
-                name, number = wanted.topic.name, wanted.partition
-                if self._on_damage is not None:
-                    self._on_damage()
-                raise CorruptRecordError(
-                    f"topic {name!r}, partition {number}: the batch at offset {wanted.offset} is damaged. "
-                    f"`kafkalite check` locates the damage; fetch from {row.last_offset + 1} on, or restore a backup"
-                )
-        fetched = found._replace(batches=batches, joined=joined)
-        return self._committed(wanted, fetched) if reads_committed else fetched
+            try:
+                batch = batch_reads.read(self._engine.journal, log_id, rows[number])
+            except UnreadableBatchError:
+                if batches:
+                    break  # the next fetch begins here
+                raise
+            converted, added = self._convert(wanted, batch, rows, number, room.max_bytes - size)
+            size += len(converted)  # more than it has in the journal if it was compressed there
+            if size > room.max_bytes and (batches or not room.is_first):
+                break
+            batches.append(converted)
+            joined += added
+        return found._replace(batches=batches, joined=joined)
 
     def _convert(
         self, wanted: FetchRange, batch: memoryview, rows: Sequence[BatchRow], number: int, max_bytes: int
@@ -377,8 +384,14 @@ class PartitionLogs:
                 if reader is None:
                     reader = LogReader(self._engine, wanted.topic, wanted.partition, offset)
                     reader.markers = self._read_aheads.take(reader.log_id, offset)
-                is_committed = reader.is_committed(header)
-                if is_committed is None or not reader.is_uncompacted(header):
+                try:
+                    is_committed = reader.is_committed(header)
+                except CorruptRecordError:
+                    if number:  # the next fetch begins here
+                        return fetched._replace(batches=fetched.batches[:number], aborted=aborted)
+                    self._report_damage()
+                    raise
+                if is_committed is None:
                     return fetched._replace(
                         batches=fetched.batches[:number], last_stable_offset=offset, aborted=aborted
                     )
@@ -433,7 +446,7 @@ class PartitionLogs:
         if timestamp_ms == EARLIEST:
             return ListedOffset(start)
         if reads_committed:
-            end = engine.read(self.transactions.stable_end, topic, partition, end)
+            end = retrying(engine.read, self.transactions.stable_end, topic, partition, end)
         if timestamp_ms == LATEST:
             return ListedOffset(end)
         if timestamp_ms == GREATEST_TIMESTAMP:

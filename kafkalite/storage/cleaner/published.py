@@ -5,11 +5,10 @@ from itertools import chain, islice, repeat, starmap, takewhile
 from typing import Final
 
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import CorruptRecordError
+from kafkalite.storage import batch_reads
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
-from kafkalite.storage.journal import frame
 from kafkalite.system import clock
 
 ROWS_PER_STEP: Final = 500
@@ -69,7 +68,4 @@ def stored(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
 
 def read(engine: Engine, log_id: int, row: BatchRow) -> memoryview:
     """Return the bytes of a batch, verified; raises `CorruptRecordError`."""
-    view = frame.batch_of(engine.journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
-    if view is None:
-        raise CorruptRecordError(f"log {log_id}: the batch that ends with offset {row.last_offset} is damaged")
-    return view
+    return batch_reads.read(engine.journal, log_id, row)

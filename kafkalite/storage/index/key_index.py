@@ -30,10 +30,9 @@ from kafkalite.errors import CorruptRecordError, TopicSettingsError, Unsupported
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE, TRANSACTIONAL, SealedBatch, parse
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage import catalog
+from kafkalite.storage import batch_reads, catalog
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
-from kafkalite.storage.journal import frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system.clock import Deadline
 
@@ -233,7 +232,7 @@ def entries(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> 
 def _read(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
     """Return the bytes of a batch. An unreadable batch has no entries: reads and `check` report it."""
     try:
-        return frame.batch_of(journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
+        return batch_reads.read(journal, log_id, row)
     except CorruptRecordError:
         return None
 

@@ -14,7 +14,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.encoder import put_varint
 from kafkalite.formats.codec.fields import Array, Struct, fields_of
 from kafkalite.formats.records import compression, envelope, kafka_v2
-from kafkalite.local.read import log_reader
 from kafkalite.protocol.apis import APIS
 from kafkalite.protocol.apis.api_versions import API_VERSIONS
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
@@ -36,6 +35,7 @@ from kafkalite.server.logs import partition_log, topics
 from kafkalite.server.logs.partition_log import FetchRange, PartitionLogs, ProducedBatch
 from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.server.server import Server, serve
+from kafkalite.storage import batch_reads
 from kafkalite.system.loop.threads import READS, SCANS
 from tests.default.formats.records.test_batch import whole
 from tests.default.server.kit import BY_NAME, fetch, fetch_request, produce, produce_request, sent
@@ -121,13 +121,13 @@ def test_the_batches_of_a_request_share_a_budget(store: kafkalite.Store, client:
 
 
 def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    count, reads, read_batch = 50, list[None](), log_reader.read_batch
+    count, reads, read_batch = 50, list[None](), batch_reads.read
     logs, topic = PartitionLogs(engine_of(store)), store.topic("t")._state
     found = logs.transactions.claim("x", 900_000, None)
     fields = {"producer_id": found.producer_id, "producer_epoch": found.epoch, "attributes": envelope.TRANSACTIONAL}
     logs.append([ProducedBatch(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])
     logs.transactions.end(TransactionalProducer("x", found.producer_id, found.epoch), is_commit=False, gets_epoch=False)
-    monkeypatch.setattr(log_reader, "read_batch", lambda *given: reads.append(None) or read_batch(*given))
+    monkeypatch.setattr(batch_reads, "read", lambda *given: reads.append(None) or read_batch(*given))
     for offset in range(count):
         [fetched] = logs.fetch([FetchRange(topic, 0, offset, 1)], 1, reads_committed=True)
         assert fetched.aborted == [(found.producer_id, offset)]

@@ -17,7 +17,7 @@ from kafkalite.formats.records import control, kafka_v2, native
 from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
-from kafkalite.storage import catalog_changes
+from kafkalite.storage import batch_reads, catalog_changes
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
@@ -173,8 +173,8 @@ def test_a_look_ahead_over_many_batches_reads_each_once(
     for number, producer in enumerate(producers):
         producer.end(control.ABORT if number % 2 else control.COMMIT)
     reads = []
-    view = log_reader.read_batch
-    monkeypatch.setattr(log_reader, "read_batch", lambda *place: (reads.append(place), view(*place))[1])
+    view = batch_reads.read
+    monkeypatch.setattr(batch_reads, "read", lambda *place: (reads.append(place), view(*place))[1])
     assert seen(engine, topic) == [b"%d" % number for number in range(60) if number % 5 % 2 == 0]
     assert len(reads) == 2 * 65 - 1, "the look ahead begins behind the first batch"
 

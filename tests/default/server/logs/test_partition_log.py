@@ -386,7 +386,7 @@ def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> Non
         assert offsets(fetch(logs, store, 0)) == [(0, 0)]
         (damaged,) = logs.fetch([FetchRange(state(store), 0, 1, MOST)], MOST)
         assert isinstance(damaged, errors.CorruptRecordError)
-        assert "fetch from 2 on" in str(damaged)
+        assert "Continue reading at offset 2" in str(damaged)
         assert offsets(fetch(logs, store, 2)) == [(2, 2)]
 
 

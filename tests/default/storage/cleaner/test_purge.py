@@ -229,7 +229,7 @@ def test_a_listing_follows_scheduled_records_that_move(
     engine = engine_of(store)
     with engine.index.env.begin() as before:
         store.compact(purge=True)
-        read, snapshots = engine.read, [Snapshot(before, engine.positions())] * 2
+        read, snapshots = engine.read, [Snapshot(before, engine.positions())]
         monkeypatch.setattr(engine, "read", lambda f, *args: f(snapshots.pop(), *args) if snapshots else read(f, *args))
         assert len(delayed.page(engine, delayed.queue_of(store.topic("t")._state))) == 1
         assert not snapshots

@@ -1,0 +1,84 @@
+"""Reads a batch at the position that the index has for it.
+
+A snapshot of the index does not keep the journal in place. Unless a reader holds WRITE or CLEANER, the cleaner can
+move, merge or remove a batch after the lookup, and free its segment, any number of times. To the read, that looks like
+damage. So such a reader passes its lookup and its read to `retrying`, which alone decides which of the two it was.
+"""
+
+from collections.abc import Callable
+from struct import Struct
+from typing import Final, TypeVar, TypeVarTuple
+
+from kafkalite.errors import CorruptRecordError
+from kafkalite.formats.records.envelope import HEADER_SIZE, LENGTH_FIELD_END
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.journal import frame
+from kafkalite.storage.journal.journal import Journal
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
+
+_SUMMARY: Final = Struct(">qi9xhi16xq6xi")
+
+
+class UnreadableBatchError(CorruptRecordError):
+    """The journal does not have the batch of a row. It is damaged if `retrying` raises this, or under a lock."""
+
+    log_id: int
+    row: BatchRow
+
+
+def unreadable(log_id: int, row: BatchRow, what: str = "the batch") -> UnreadableBatchError:
+    """Return the error for a batch that could not be read."""
+    error = UnreadableBatchError(
+        f"log {log_id}: {what} that ends with offset {row.last_offset} is damaged: check and repair the store"
+    )
+    error.log_id, error.row = log_id, row
+    return error
+
+
+def retrying(attempt: Callable[[*Args], T], *args: *Args) -> T:
+    """Return `attempt(*args)`, and repeat it until the same position has failed twice.
+
+    After a failure, `attempt` must look its batches up in a new snapshot. A position is never used again, so if the
+    index still has it then, the batch had not moved.
+    """
+    failed: tuple[int, ...] = ()
+    while True:
+        try:
+            return attempt(*args)
+        except UnreadableBatchError as error:
+            if error.row.position in failed:
+                raise
+            failed += (error.row.position,)
+
+
+def read(journal: Journal, log_id: int, row: BatchRow) -> memoryview:
+    """Return the verified bytes of a batch. Raises `UnreadableBatchError`."""
+    try:
+        view = frame.batch_of(journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
+    except CorruptRecordError as error:
+        raise unreadable(log_id, row) from error
+    if view is None:
+        raise unreadable(log_id, row)
+    return view
+
+
+def read_part(journal: Journal, log_id: int, row: BatchRow, start: int, size: int) -> bytes:
+    """Return some bytes of a batch, which the caller has to verify. Raises `UnreadableBatchError`."""
+    try:
+        return journal.read(row.position + frame.HEADER_SIZE + start, size)
+    except CorruptRecordError as error:
+        raise unreadable(log_id, row) from error
+
+
+def read_summary(journal: Journal, log_id: int, row: BatchRow) -> tuple[int, int, int, int]:
+    """Return a batch's base offset, attributes, producer id and record count. Raises `UnreadableBatchError`.
+
+    This reads only the header, and compares it with the row instead of a checksum.
+    """
+    header = read_part(journal, log_id, row, 0, HEADER_SIZE)
+    base, length, attributes, delta, producer_id, count = _SUMMARY.unpack(header)
+    if base + delta != row.last_offset or length + LENGTH_FIELD_END != row.length or not 0 <= count <= delta + 1:
+        raise unreadable(log_id, row)
+    return base, attributes, producer_id, count
