@@ -58,12 +58,12 @@ if TYPE_CHECKING:
     from kafkalite.api.retries import Backoff, Defer, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
+    from kafkalite.local.vacuum import vacuum
     from kafkalite.server.controlled import ControlledServer
     from kafkalite.server.server import Server, serve
     from kafkalite.storage.copy.repartition import repartition
     from kafkalite.storage.repair.repair import check_store as check
     from kafkalite.storage.repair.repair import repair
-    from kafkalite.storage.repair.vacuum import vacuum
 
 
 __all__ = [
@@ -137,7 +137,7 @@ _LAZY = {
     "resend": "kafkalite.api.dead_letters",
     "repair": "kafkalite.storage.repair.repair",
     "repartition": "kafkalite.storage.copy.repartition",
-    "vacuum": "kafkalite.storage.repair.vacuum",
+    "vacuum": "kafkalite.local.vacuum",
     "serve": "kafkalite.server.server",
 }
 """Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""

@@ -119,7 +119,7 @@ class Topic(Generic[K, V]):
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.
-                Requires `key_index=True`.
+                After a tombstone, both its offset and -1 match. Requires `key_index=True`.
             delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
                 offsets are checked when it is scheduled. The timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.

@@ -31,7 +31,7 @@ from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import describe_topic
 from kafkalite.errors import UnsupportedError
-from kafkalite.local.cleaning import start_cleaner
+from kafkalite.local.cleaning import delete_key, start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
@@ -211,8 +211,6 @@ class LocalTopics:
         cleaner_of(self._engine).free_space()
 
     def delete_key(self, topic: TopicState, key: bytes) -> int:
-        from kafkalite.storage.cleaner.key_deletion import delete_key
-
         return delete_key(self._engine, topic, key)
 
     def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:

@@ -1,8 +1,11 @@
 """Starts the regular cleaning of a store, and gives the cleaner its view of groups."""
 
 from collections.abc import Iterable
+from contextlib import suppress
+from itertools import product
 
 from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import KafkaliteError
 from kafkalite.storage.cleaner.scheduler import scheduler_of
 from kafkalite.storage.engine import Engine
 
@@ -10,10 +13,10 @@ from kafkalite.storage.engine import Engine
 def start_cleaner(engine: Engine) -> None:
     """Clean regularly while the store is open. Call it again after the store's settings change."""
     if not engine.is_read_only:
-        scheduler_of(engine).start(engine, _Groups())
+        scheduler_of(engine).start(engine, LocalGroups())
 
 
-class _Groups:
+class LocalGroups:
     """Groups are slow to import, and by default the cleaner does not need them."""
 
     def delete_unused(self, engine: Engine, oldest_ms: int) -> int:
@@ -25,3 +28,20 @@ class _Groups:
         from kafkalite.local.groups.finished import finished  # noqa: PLC0415
 
         return finished(engine, topic, partitions)
+
+    def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
+        if group_ids := engine.read(lambda snapshot: snapshot.share_groups_of(topic.topic_id)):
+            from kafkalite.local.share_groups.retries import forget_deleted  # noqa: PLC0415
+
+            for partition, group_id in product(partitions, group_ids):
+                forget_deleted(engine, group_id, topic, partition)
+
+
+def delete_key(engine: Engine, topic: TopicState, key: bytes) -> int:
+    """Delete all records of a key, and then their retries; return the number of records."""
+    from kafkalite.storage.cleaner import key_deletion  # noqa: PLC0415  (slow to import)
+
+    count = key_deletion.delete_key(engine, topic, key)
+    with suppress(KafkaliteError):  # the key is deleted in any case, and a retry that is left finds no record
+        LocalGroups().forget_retries(engine, topic, range(topic.partition_count))
+    return count

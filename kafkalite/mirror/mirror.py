@@ -479,5 +479,9 @@ class MirrorCommit:
         self.size += sum(sizes)
         progress = topic.partitions[batch.partition]
         progress.next_offset = part.offsets[-1] + 1
-        progress.last = part.offsets[-1], checksum(part.timestamps_ms[-1], part.keys[-1], part.values[-1])
+        for at in range(max(start, end - 2), end):
+            found = checksum(batch.timestamps_ms[at], batch.keys[at], batch.values[at])
+            progress.previous, progress.last = progress.last, (batch.offsets[at], found)
+        epoch, timestamp_ms = progress.newest
+        progress.newest = max(epoch, batch.leader_epoch), max(timestamp_ms, *batch.timestamps_ms[start:end])
         return end

@@ -16,12 +16,14 @@ and raises `OffsetConflictError` if not:
 
     the topic was            detected by
     created again            its id
-    restored from a backup   it ends too early, or has another record at the offset that was copied last
+    restored from a backup   it ends too early, or has another record at the offset that was copied last. If it has
+                             none there, the one before was not copied
 """
 
 import logging
 from base64 import urlsafe_b64decode
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -195,8 +197,26 @@ class MirroredTopic:
         else:  # compaction or `delete_key` may have removed it
             settings = self.source.settings
             is_same = "compact" in settings["cleanup_policy"] or settings["key_index"]
+            is_same = is_same or not self._has_uncopied_before(partition, last[0])  # the settings may have changed
         if not is_same:
             raise self._conflict(partition, RESTORED)
+
+    def _has_uncopied_before(self, partition: int, end: int) -> bool:
+        """Return whether the nearest record before the last copied one is known not to have been copied.
+
+        That tells a deleted record from a transaction's marker that a restored source has at its offset.
+        """
+        progress, count = self.partitions[partition], 1
+        while end > (log_start := self.source.beginning_offsets()[partition]):
+            start = max(log_start, end - count)
+            for batch in deque(self.source.batches(partition, start=start, until=end), 1):
+                if progress.previous and batch.offsets[-1] >= progress.previous[0]:
+                    found = checksum(batch.timestamps_ms[-1], batch.keys[-1], batch.values[-1])
+                    return (batch.offsets[-1], found) != progress.previous
+                epoch, timestamp_ms = progress.newest
+                return batch.leader_epoch > epoch or batch.timestamps_ms[-1] > timestamp_ms
+            end, count = start, 8 * count
+        return False
 
     # Settings
 

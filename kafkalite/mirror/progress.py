@@ -9,6 +9,8 @@ The value is JSON:
      "to": 3,                         the partition of the copy; it never changes, which keeps the records in order
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
+     "previous": [1498, 80211377],    the one before it; optional
+     "newest": [2, 1357041600000],    the greatest leader epoch and timestamp of the copied records; optional
      "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
@@ -62,6 +64,8 @@ class PartitionProgress:
     next_offset: int
     offsets: OffsetTranslator
     last: tuple[int, int] | None = None
+    previous: tuple[int, int] | None = None
+    newest: tuple[int, int] = (-1, -1)
 
     def encode(self) -> bytes:
         """Return the value of the progress record."""
@@ -71,6 +75,8 @@ class PartitionProgress:
             "to": self.target_partition,
             "next": self.next_offset,
             "last": self.last,
+            "previous": self.previous,
+            "newest": self.newest,
             "runs": self.offsets.runs,
         }
         return json.dumps(value, separators=(",", ":")).encode()
@@ -80,7 +86,8 @@ class PartitionProgress:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
         runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
-        last = fields["last"]
+        last, previous = fields["last"], fields.get("previous")
+        epoch, timestamp_ms = map(int, fields.get("newest", (-1, -1)))
         source_topic_id, copy_id = map(str, fields["topics"])
         return cls(
             str(fields["source"]),
@@ -89,6 +96,8 @@ class PartitionProgress:
             int(fields["next"]),
             OffsetTranslator(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
+            None if previous is None else (int(previous[0]), int(previous[1])),
+            (epoch, timestamp_ms),
         )
 
 

@@ -19,7 +19,7 @@ from kafkalite.storage.copy.backup import parts_of, superblock_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.place import SUPERBLOCK_NAME, resolve
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, place_at, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk, permissions
 from kafkalite.system.locks import CleanerLock
@@ -68,7 +68,8 @@ class _Frames:
 def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool = False) -> None:
     """Receive a copy, and use it to replace the store at `path`, which no process has open here."""
     connected.settimeout(TIMEOUT)
-    new, old = _beside(path, "received"), _beside(path, "damaged" if keeps_old else "replaced")
+    place = place_at(path, is_directory=True)
+    new, old = place.received, place.old_replica(is_damaged=keeps_old)
     disk.remove_files(new)
     disk.make_directory(new, 0o700)
     try:
@@ -136,7 +137,3 @@ def _extend(path: Path, *, is_last: bool) -> None:
             disk.flush(fd)
     finally:
         disk.close(fd)
-
-
-def _beside(path: Path, what: str) -> Path:
-    return path.with_name(f"{path.name}-{what}")

@@ -57,7 +57,7 @@ from kafkalite.server.http.probe import Probe
 from kafkalite.server.monitoring import BrokerState
 from kafkalite.server.server import Server
 from kafkalite.storage.journal import superblock
-from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.journal.place import place_at, resolve
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import new_replica_id
@@ -191,7 +191,7 @@ class Host:
         if self._urls:
             etcd = existing_etcd(self._urls)
         else:
-            directory = self.path.with_name(f"{self.path.name}-etcd")
+            directory = place_at(self.path, is_directory=True).etcd
             self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
         try:

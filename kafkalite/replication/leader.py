@@ -48,8 +48,10 @@ from kafkalite.replication.in_sync import FollowerProgress, InSync
 from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber, verify
+from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
+from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL, LATE_HOST
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.segment import JournalEnd
@@ -196,7 +198,15 @@ class Leader:
 
         with self.changed:
             self.changed.wait_for(lambda: self.ended or not any(peer.is_online for peer in late()), PURGE_TIMEOUT)
-        return [peer.member.name for peer in late()]
+        problems = []
+        for peer in self.peers:
+            name, status = peer.member.name, request_status(peer.member) if peer.purged >= number else {}
+            if not status:
+                problems.append(LATE_HOST.format(name))
+            problems += [
+                DAMAGED_ORIGINAL.format(f"{one} on host {name}") for one in status.get("damaged_originals", ())
+            ]
+        return problems
 
     def verify_leadership(self) -> None:
         """Return once it is known that no other host led when this call began. Raises `NotLeaderError`.

@@ -631,6 +631,7 @@ class ReplicationNode:
             "in_sync": list(map(host_of, in_sync)),
             "copies_in_sync": list(in_sync),
             "is_damaged": bool(damage),
+            "damaged_originals": [one.name for one in self.engine.place.damaged_originals()],
             "problem": damage or self.failure() or lost or backup or self._etcd_problem() or self._etcd_error,
         }
 

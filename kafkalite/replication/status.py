@@ -3,14 +3,15 @@
 import contextlib
 import ssl
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.replication.connection import STATUS, Message, connect
-from kafkalite.replication.leader import REPLICA_TIMEOUT
 from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.versions import incompatibility, versions_in
+
+TIMEOUT: Final = 2.0
 
 
 class HostStatus(NamedTuple):
@@ -49,7 +50,7 @@ def request_status(member: ClusterMember) -> dict[str, Any]:
 
 
 def _request_status(member: ClusterMember) -> dict[str, Any]:
-    with contextlib.closing(connect(member.replication, REPLICA_TIMEOUT, member.secret)) as asked:
+    with contextlib.closing(connect(member.replication, TIMEOUT, member.secret)) as asked:
         asked.send(Message(STATUS))
         return dict(asked.receive().json)
 

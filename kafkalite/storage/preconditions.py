@@ -23,11 +23,15 @@ def check_expectation(snapshot: Snapshot, expected: Expectation) -> None:
             raise conflict(topic, log_id, offset, end)
         return
     actual = snapshot.key_offset(log_id, key)
-    if actual != offset:
+    if actual == offset:
+        return
+    start, end = snapshot.log_start_offset(log_id), snapshot.log_end_offset(log_id)
+    last = next(snapshot.key_history(log_id, key, start, end, backward=True), NO_RECORD)  # perhaps a tombstone
+    if last != offset:
         partition = topic.log_ids.index(log_id)
         raise OffsetConflictError(
             f"key {key!r} of topic {topic.name!r}, partition {partition}, has "
-            f"{_difference(offset, actual)}: read the new records, then try again",
+            f"{_difference(offset, last)}: read the new records, then try again",
             offset,
             actual,
         )

@@ -251,7 +251,7 @@ class Derivation:
         self._checkpoint_ends: dict[int, int] = {}
         self._missing: dict[int, list[tuple[int, int, int]]] = {}
         """For each log, the missing offsets in order: first, end, and the position of the batch that follows."""
-        self._copied: set[int] = set()
+        self.copied: set[int] = set()
         """Logs with batches that the cleaner copied."""
         self._replaced: list[tuple[int, int, int]] = []
         """The offsets that copies replace, since rows were last written: log id, first and last offset."""
@@ -328,7 +328,7 @@ class Derivation:
     def _replace(self, log_id: int, envelope: Envelope, position: int) -> None:
         """Replace batches by their copy. The journal may still have them or not."""
         first, end = envelope.base_offset, envelope.last_offset + 1
-        self._copied.add(log_id)
+        self.copied.add(log_id)
         self._replaced.append((log_id, first, end - 1))
         if end > self.ends.get(log_id, 0):
             self._check_continues(log_id, self.ends.get(log_id, 0), envelope, position)
@@ -371,8 +371,8 @@ class Derivation:
         for log_id, start in removed.starts.items():
             if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
                 delete_batches(transaction, log_id, 0, start)
-        for log_id in removed.starts.keys() | self._copied:
-            index.raise_timestamps(transaction, log_id, is_sorted=log_id not in self._copied)
+        for log_id in self.copied:
+            index.raise_timestamps(transaction, log_id)
         return removed.starts
 
     def _delete_old_states(self, transaction: lmdb.Transaction, starts: Mapping[int, int], first: bytes) -> bytes:

@@ -124,9 +124,9 @@ class Snapshot:
         """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
         return index.first_batch_since(self.lmdb_transaction, log_id, timestamp_ms, end)
 
-    def max_timestamp(self, log_id: int, end: int) -> int:
-        """Return the maximum timestamp of the batches before offset `end`, in milliseconds."""
-        return index.latest_before(self.lmdb_transaction, log_id, end)
+    def rewrite_count(self, log_id: int) -> int:
+        """Return a number that changes whenever copies replace batches of a log."""
+        return ledger.totals(self.lmdb_transaction, log_id).rewrites
 
     def producers(self, log_id: int) -> dict[int, ProducerState]:
         """Return the state of a log's idempotent producers, by producer id."""

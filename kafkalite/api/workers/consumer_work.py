@@ -41,6 +41,10 @@ POLL_SECONDS: Final = 0.02
 END_BACKOFF: Final = Backoff(initial=0.01, factor=1.5, maximum=0.5, jitter=0)
 """How often a worker that has reached its ends checks whether the other members have."""
 END_LOG_CHECKS: Final = 20
+REFETCH_MS: Final = 400
+"""After a longer wait, a member on a connection discards the records that it has fetched: they may be deleted."""
+RECHECK_MS: Final = 5000
+"""How often a record that waits for its retry is read again. If it was deleted, its partition continues."""
 _NO_MARK: Final = -1, Mark()
 
 
@@ -85,6 +89,7 @@ class ConsumerWork:
         """By log id, since the last rebalance."""
         self._due_ms: dict[Hashable, int] = {}
         """When to resume each partition that waits for a retry."""
+        self._to_refetch: set[Hashable] = set()
         self._marks: dict[Hashable, tuple[int, Mark]] = {}
         """The last mark that this worker committed in each partition, with its offset."""
         self._found: dict[Hashable, tuple[int, Mark]] = {}
@@ -105,6 +110,9 @@ class ConsumerWork:
             now_ms = clock.boot_ms()
             for partition in [one for one, due_ms in self._due_ms.items() if is_new or due_ms <= now_ms]:
                 del self._due_ms[partition]
+                if partition in self._to_refetch and partition in member.positions:
+                    member.settle(partition, member.positions[partition], is_consumed=False)
+                self._to_refetch.discard(partition)
                 member.paused.discard(partition)
 
     def _release(self, callback: "Callback | None", group: Any, partitions: list[TopicPartition]) -> None:
@@ -281,7 +289,9 @@ class ConsumerWork:
         self._settle(taken, is_finished=False)
         if is_current:
             self.group._checked_member().paused.add(taken.partition)
-            self._due_ms[taken.partition] = due_ms
+            self._due_ms[taken.partition] = min(due_ms, clock.boot_ms() + RECHECK_MS)
+            if due_ms > clock.boot_ms() + REFETCH_MS:
+                self._to_refetch.add(taken.partition)
 
     def _discard_poison_record(self, taken: _Taken, history: History) -> None:
         why, attempts = f"killed its worker {history.kills} times", history.kills

@@ -12,11 +12,12 @@ from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareC
 from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
-from kafkalite.errors import ConfigError, CorruptRecordError, UnknownTopicError
+from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
+from kafkalite.local.share_groups.retries import forget_deleted
 from kafkalite.local.share_groups.state import PartitionScan, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, RecordSpan
 from kafkalite.log import rarely
@@ -270,6 +271,9 @@ class LocalShareMember:
                 exchange.archived_count += report_archived(self._config.group_id, step)
                 if step.freed:
                     self._engine.wakeup.notify([key.log_id for key in step.freed])
+        for key, rows in step.retries.items():
+            with suppress(KafkaliteError):  # the step is committed, and a retry that is left finds no record
+                forget_deleted(self._engine, self._config.group_id, key.topic, key.partition, rows)
 
     def _read(self, step: ShareStep, exchange: Exchange, max_bytes: int | None) -> None:
         """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""

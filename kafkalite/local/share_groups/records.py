@@ -22,6 +22,7 @@ from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.local.share_groups.state import Letters, SharePartitionKey
 from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.snapshot import Snapshot
 
 HEADER_BYTES: Final = 4
 """The serialized size of a header besides its name and value."""
@@ -98,7 +99,7 @@ class HeldRecords:
 class SharePartitionReader:
     """Reads acquired records of one share partition, by their offsets."""
 
-    __slots__ = ("_batch", "_engine", "_reader", "share_partition", "source")
+    __slots__ = ("_batch", "_engine", "_reader", "_rewrites", "share_partition", "source")
 
     def __init__(self, engine: Engine, share_partition: SharePartitionKey, source: Source) -> None:
         self._engine = engine
@@ -106,12 +107,16 @@ class SharePartitionReader:
         self.source = source
         self._reader: LogReader | None = None
         self._batch: FetchedBatch | None = None
+        self._rewrites = 0
 
     def read(self, acquired: Acquired, max_bytes: int | None) -> ReadResult:
         """Read acquired records. Stop after the record that reaches `max_bytes`."""
         batches: list[AcquiredBatch] = []
         gaps: list[tuple[int, int]] = []
         expected, last, size = acquired.first, acquired.last, 0
+        rewrites = self._engine.read(Snapshot.rewrite_count, self.share_partition.log_id)
+        if rewrites != self._rewrites:  # cached records may have been deleted
+            self._batch, self._reader, self._rewrites = None, None, rewrites
         try:
             for header, columns in self._columns(expected, last):
                 fetched = Fetched(

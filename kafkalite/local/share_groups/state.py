@@ -127,6 +127,8 @@ class ShareStep:
     taken: list[AcquiredRange] = field(default_factory=list)
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
     archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
+    retries: dict[SharePartitionKey, list[bytes]] = field(default_factory=dict)
+    """The rows of new retries in logs that have copies: such a record may have been deleted while in flight."""
     freed: set[SharePartitionKey] = field(default_factory=set)
     archiving: dict[SharePartitionKey, list[RecordSpan]] = field(default_factory=dict)
     """Archived records that must still be sent to the dead letter topic."""
@@ -137,7 +139,7 @@ class ShareStep:
 
     def begin(self) -> None:
         """Clear the results: an aborted transaction is decided again."""
-        for results in (self.taken, self.refused, self.archived, self.freed, self.archiving):
+        for results in (self.taken, self.refused, self.archived, self.retries, self.freed, self.archiving):
             results.clear()
 
 
@@ -424,6 +426,8 @@ class ShareState:
             outputs += partition.step(OwnersGone(gone), now_ms)
         appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
         changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
+        if changes and snapshot.rewrite_count(key.log_id):
+            step.retries[key] = [row for row, _ in changes]
         left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
         is_client = bool(self._client.host)
         shared = partition.max_shared_deliveries(is_client=is_client)

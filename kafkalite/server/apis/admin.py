@@ -16,6 +16,7 @@ from kafkalite.common.scheduled import SUFFIX
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
+from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
@@ -31,7 +32,6 @@ from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.access.acls import read_acls, restriction
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.access.users import first_credentials
-from kafkalite.storage.cleaner.key_deletion import delete_key
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
 from kafkalite.system.network import host_and_port

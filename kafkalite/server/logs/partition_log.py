@@ -48,6 +48,7 @@ from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.storage import batch_reads
 from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.changes import Changes
+from kafkalite.storage.cleaner import timestamps
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.snapshot import Snapshot
@@ -450,7 +451,7 @@ class PartitionLogs:
         if timestamp_ms == LATEST:
             return ListedOffset(end)
         if timestamp_ms == GREATEST_TIMESTAMP:
-            timestamp_ms = engine.read(lambda snapshot: snapshot.max_timestamp(topic.log_id(partition), end))
+            timestamp_ms, _ = timestamps.greatest(engine, topic.log_id(partition), end)
         offset, found_ms = log_reader.first_since(engine, topic, partition, timestamp_ms)
         return ListedOffset(NO_OFFSET) if found_ms is None or offset >= end else ListedOffset(offset, found_ms)
 

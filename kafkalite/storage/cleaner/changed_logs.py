@@ -5,6 +5,8 @@
     3  sweeps the key index for stale rows, once the log has changed by half as many records as it has keys
     4  records when retention, compaction or merging will have work, and removes the mark
 
+Before that, it lowers the maximum timestamps that came from removed records (`timestamps`).
+
 All this happens under CLEANER and WRITE, in transactions of a few rows: they block appends, and need free pages. A log
 stays marked until it is done, so the next cleaning continues after a kill.
 """
@@ -17,7 +19,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
-from kafkalite.storage.cleaner import compaction, merging, retention
+from kafkalite.storage.cleaner import compaction, merging, retention, timestamps
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.ledger import key_of
@@ -38,6 +40,7 @@ def update(engine: Engine, *, finishes_sweeps: bool = False) -> None:
 
     Unless `finishes_sweeps`, a log with many keys stays marked: its sweep must not delay retention.
     """
+    timestamps.lower_changed(engine)
     with engine.reading, engine.snapshot() as transaction:
         published = engine.index.visible_positions(transaction).published
         log_id = index.next_log(transaction, ledger.CHANGED, 0)

@@ -99,6 +99,9 @@ class Groups(Protocol):
     def finished(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
         """Return the offset before which all groups have finished, for partitions that have such records."""
 
+    def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
+        """Remove the pending retries of records that no longer exist."""
+
 
 class Cleaner:
     """Cleans one store. One per engine: see `scheduler.cleaner_of`."""
@@ -143,10 +146,16 @@ class Cleaner:
             with self._logged(engine), self.locked(engine, 0):
                 changed_logs.update(engine)
                 for topic, due in _due_logs(engine):
-                    for number, log_id in due.items() if topic.tunes_compaction else ():
+                    for number in due if topic.tunes_compaction else ():
                         with self._isolated(NOT_COMPACTED.format(topic.name, number), []):
-                            compaction.compact(engine, log_id, topic.settings, force=False)
+                            self._compact(engine, topic, number, force=False)
                 changed_logs.update(engine)
+
+    def _compact(self, engine: Engine, topic: TopicState, partition: int, *, force: bool) -> int:
+        removed = compaction.compact(engine, topic.log_id(partition), topic.settings, force=force)
+        if removed and (groups := self._groups()):
+            groups.forget_retries(engine, topic, [partition])
+        return removed
 
     def _start_merging(self) -> None:
         if not self._is_merging:
@@ -349,8 +358,8 @@ class Cleaner:
         """Clean because a user has asked for it. A purge then waits for the other replicas."""
         report = self.clean(force=True, purges=purges, progress=progress)
         if purges and (engine := self._engine()) and (leadership := engine.committer.leadership):
-            late = leadership.wait_for_purge(purge.progress_of(engine)[0])
-            return report._replace(problems=(*report.problems, *map(purge.LATE_HOST.format, late)))
+            others = leadership.wait_for_purge(purge.progress_of(engine)[0])
+            return report._replace(problems=(*report.problems, *others))
         return report
 
     @contextlib.contextmanager
@@ -440,7 +449,7 @@ class Cleaner:
                 progress(done, len(logs))
             with self._isolated(NOT_COMPACTED.format(topic.name, number), problems):
                 if topic.is_compacted:
-                    superseded += compaction.compact(engine, log_id, topic.settings, force=force)
+                    superseded += self._compact(engine, topic, number, force=force)
                 else:
                     merged += merging.merge(engine, log_id, topic, force=True)[0]
         if progress is not None:

@@ -22,8 +22,8 @@ undecodable     A batch stays as it is if its bytes are those that were appended
 
 `KeyOffsetMap` and `compacted` do not use the disk.
 
-A copy keeps the maximum timestamp of the batches that it replaces, even if that record is gone, so that the running
-maximums in later rows stay correct. Because of copies, positions in a log do not always increase with its offsets.
+A copy has the maximum timestamp of its own records. An empty one keeps that of the batches that it replaces, which
+says only when it expires. Because of copies, positions in a log do not always increase with its offsets.
 """
 
 import contextlib
@@ -54,6 +54,7 @@ from kafkalite.formats.records.envelope import (
 from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.cleaner import published, retention
+from kafkalite.storage.cleaner.timestamps import of_records
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
@@ -278,13 +279,12 @@ class Merge:
             yield Copy(self.log_id, self._sealed(first, last), first.base_offset, last.leader_epoch, rows)
 
     def _sealed(self, first: Envelope, last: Envelope) -> SealedBatch:
-        """Return the remaining records as one batch. It keeps the maximum timestamp of all the batches that it
-        replaces.
-        """
+        """Return the remaining records as one batch."""
         if self.size > compression.MAX_PAYLOAD_BYTES:
             raise UnsupportedError(f"the batch at offset {first.base_offset} is too large to be rewritten")
         columns = Columns(*(list(chain(*parts)) for parts in zip(*(rest.columns for rest in self.rests), strict=True)))
-        base_ms = columns.timestamps_ms[0] if self.count else self.latest_ms
+        latest_ms = max(of_records(one.envelope, one.columns) for one in self.rests) if self.count else self.latest_ms
+        base_ms = columns.timestamps_ms[0] if self.count else latest_ms
         if min(columns.timestamps_ms, default=0) < 0:  # otherwise a delta could exceed 64 bits
             base_ms = 0
         attributes = first.attributes & NO_TIMESTAMPS | (0 if self.append_time_ms is None else LOG_APPEND_TIME)
@@ -296,7 +296,7 @@ class Merge:
         producer = (first.producer_id, first.producer_epoch, first.base_sequence)
         return seal(
             _payload(columns, first.base_offset, base_ms, codec),
-            self.count, base_ms, self.latest_ms, attributes | codec, last.last_offset - first.base_offset,
+            self.count, base_ms, latest_ms, attributes | codec, last.last_offset - first.base_offset,
             *(producer if self.rests[0].is_separate else NO_PRODUCER),
         )  # fmt: skip
 
@@ -319,9 +319,10 @@ def with_records(envelope: Envelope, columns: Columns) -> SealedBatch:
     """Return a batch that has only some of its records. Its offsets, producer and transaction stay the same."""
     codec = compression.ZSTD if envelope.codec else compression.NONE
     attributes = envelope.attributes & ~CODEC_BITS | codec | (0 if columns.offsets else DELETE_HORIZON)
+    latest_ms = of_records(envelope, columns) if columns.offsets else envelope.max_timestamp
     return seal(
         _payload(columns, envelope.base_offset, envelope.base_timestamp, codec),
-        len(columns.offsets), envelope.base_timestamp, envelope.max_timestamp, attributes, envelope.last_offset_delta,
+        len(columns.offsets), envelope.base_timestamp, latest_ms, attributes, envelope.last_offset_delta,
         envelope.producer_id, envelope.producer_epoch, envelope.base_sequence,
     )  # fmt: skip
 
@@ -372,7 +373,8 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings:
     if first is None or first.last_offset >= totals.end:
         return times[0]
     if (lag_ms := settings["max_compaction_lag_ms"]) < ledger.NEVER:
-        times.append(max(eligible_ms(first), retention.timestamp_of(engine, log_id, first) + lag_ms + 1))
+        first_ms = min(first.max_timestamp, retention.timestamp_of(engine, log_id, first))
+        times.append(max(eligible_ms(first), first_ms + lag_ms + 1))
     dirty, ratio = max(first.length, min(totals.dirty, totals.size)), settings["min_cleanable_dirty_ratio"]
     if dirty >= ratio * totals.size:  # the first part of it may be enough: estimate where that ends
         part = ratio * (totals.size - dirty) / ((1 - ratio) * dirty) if ratio < 1 else 0

@@ -26,11 +26,7 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
             catalog.revalidate(transaction, topic, -1)
         now = {log_id: index.log_bounds(transaction, log_id)[0] for log_id in starts}
         passed = sum(max(0, start - now[log_id]) for log_id, start in starts.items())
-        facts = [
-            catalog.start_fact(log_id, start, index.latest_before(transaction, log_id, start))
-            for log_id, start in starts.items()
-            if start > now[log_id]
-        ]
+        facts = [catalog.start_fact(log_id, start) for log_id, start in starts.items() if start > now[log_id]]
         return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
 
     engine.commit(Trim(decide=decide, priority=Priority.FREEING))

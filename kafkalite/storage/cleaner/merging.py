@@ -142,7 +142,7 @@ def _small_batch(
     engine: Engine, log_id: int, row: BatchRow, remembered: Collection[int], oldest_ms: int
 ) -> RetainedBatch | None:
     """Return a batch with its records, or None if it must stay as it is."""
-    if row.length >= SMALL_BYTES or row.max_timestamp < oldest_ms:
+    if row.length >= SMALL_BYTES or index.NO_TIMESTAMP < row.max_timestamp < oldest_ms:
         return None
     try:
         view = published.read(engine, log_id, row)

@@ -8,7 +8,7 @@ A removal only makes records unreadable. After a forced cleaning, and under CLEA
     4  finds the earlier segments with dead frames of that log or of a topic, moves their live batches, and frees them.
        The other internal logs have no users' records; they are rewritten only to empty such a segment
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the path, and the copy of a killed vacuum or repair
+       segments that are off the path, and unfinished copies beside the store. Damaged originals are only reported
 
 The index and its checkpoints have keys, but never a value or a header (`internal_logs`).
 
@@ -35,7 +35,7 @@ from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
 from kafkalite.storage.commit import Copy, Relocation
-from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
+from kafkalite.storage.copy.backup import SegmentToCopy, parts_of, remove_staging
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
@@ -49,6 +49,7 @@ PATIENCE_SECONDS: Final = 10.0
 """How long to wait for a continuous backup to upload the dead segments."""
 PAUSE_SECONDS: Final = 0.25
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
+DAMAGED_ORIGINAL: Final = "the damaged original {} may still have removed records: delete it if no records are missing"
 
 
 def progress_of(engine: Engine) -> tuple[int, int]:
@@ -90,6 +91,7 @@ class Purge:
         if engine.replica.id:
             engine.decide(lambda _: [Append(CATALOG_LOG, catalog.batch_of([(FACT, end)]))], priority=Priority.FREEING)
         self._finish(end, Deadline(PATIENCE_SECONDS))
+        self.problems += map(DAMAGED_ORIGINAL.format, engine.current_location().damaged_originals())
 
     def follow(self) -> None:
         """Do a replica's part."""
@@ -171,8 +173,9 @@ class Purge:
         if dead - needed:
             self.problems.append(f"another process has segments {sorted(dead - needed)} mapped: purge again later")
         engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
-        if disk.exists(place.replacement):  # of a vacuum or a repair that was killed
-            disk.remove_tree(place.replacement)
+        remove_staging(place)
+        for path in place.unfinished_copies(is_replica=bool(engine.replica.id)):
+            disk.remove_tree(path)
             disk.flush_directory(place.path.parent)
         disk.flush_directory(place.directory)
         if engine.replica.id and not dead:

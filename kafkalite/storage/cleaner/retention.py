@@ -13,7 +13,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnsupportedError
-from kafkalite.formats.records import batch
+from kafkalite.formats.records import batch, native
 from kafkalite.formats.records.envelope import parse
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.cleaner import published
@@ -24,6 +24,8 @@ from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
 LOGS_PER_STEP: Final = 100
+MAX_EMPTY_BATCHES: Final = 16
+"""A log that starts with more is always due: they are not all read under WRITE."""
 
 
 def expired(
@@ -36,11 +38,12 @@ def expired(
 
     The maximum timestamp of a batch decides. A row has the maximum timestamp of its log so far, which may come from
     an earlier batch. Then `own_timestamp` returns the batch's own. Compaction joins old and new records, so a batch
-    that is not old enough still loses its first records if `records_of` returns them.
+    that is not old enough still loses its first records if `records_of` returns them. One that has no records left
+    holds up no other, but does not expire early by itself: a group may still be at its offset.
     """
     end = None
     for row in rows:
-        if row.max_timestamp < oldest_ms or own_timestamp(row) < oldest_ms:
+        if (row.max_timestamp < oldest_ms and not row.is_copy) or own_timestamp(row) < oldest_ms:
             end = row.last_offset + 1
             continue
         records = records_of(row)
@@ -82,10 +85,16 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: To
         return 0
     if row is None or retention_ms < 0:
         return ledger.NEVER
-    oldest_ms = min(row.max_timestamp, timestamp_of(engine, log_id, row))
-    if (records := _records_of(engine, log_id, topic, row)) is not None:
-        first = bisect_left(records.offsets, start)
-        oldest_ms = min([oldest_ms, *(one for one in records.timestamps_ms[first : first + 1] if one >= 0)])
+    oldest_ms = ledger.NEVER
+    for number, row in enumerate(index.batches(transaction, log_id, start)):
+        if number == MAX_EMPTY_BATCHES:
+            return 0
+        oldest_ms = min(oldest_ms, timestamp_of(engine, log_id, row))
+        if (records := _records_of(engine, log_id, topic, start, row)) is None:
+            break
+        if records.offsets:
+            oldest_ms = min([oldest_ms, *(one for one in records.timestamps_ms[:1] if one >= 0)])
+            break
     return oldest_ms + retention_ms + 1
 
 
@@ -102,7 +111,7 @@ def apply_retention(engine: Engine, topic: TopicState, logs: Mapping[int, int]) 
         if retention_ms >= 0:
             oldest_ms = clock.now_ms() - retention_ms
             rows, own_timestamp = published.forward(engine, log_id), partial(timestamp_of, engine, log_id)
-            ends.append(expired(rows, oldest_ms, own_timestamp, partial(_records_of, engine, log_id, topic)))
+            ends.append(expired(rows, oldest_ms, own_timestamp, partial(_records_of, engine, log_id, topic, start)))
         if retention_bytes >= 0:  # the size includes removed batches as long as they have rows
             ends.append(exceeding(published.stored(engine, log_id), size - retention_bytes))
         if (end := max(filter(None, ends), default=0)) > start:
@@ -125,12 +134,16 @@ def timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
         return row.max_timestamp
 
 
-def _records_of(engine: Engine, log_id: int, topic: TopicState, row: BatchRow) -> Columns | None:
-    """Return the records of a batch that compaction has joined, or could join; None for any other batch."""
-    if not (topic.is_compacted or row.is_copy):
-        return None
+def _records_of(engine: Engine, log_id: int, topic: TopicState, start: int, row: BatchRow) -> Columns | None:
+    """Return the remaining records of a batch that may have been joined, or has lost some; None for any other batch."""
     try:
-        envelope, columns = batch.decode(published.read(engine, log_id, row))
+        view = published.read(engine, log_id, row)
+        envelope = parse(view)
+        is_whole = envelope.count and envelope.base_offset >= start
+        if envelope.is_control or (is_whole and not (topic.is_compacted or row.is_copy)):
+            return None
+        columns = batch.decode(view)[1]
     except (CorruptRecordError, UnsupportedError):
         return None
-    return None if envelope.is_control else columns
+    first = bisect_left(columns.offsets, start)
+    return native.pick(columns, range(first, envelope.count)) if first else columns

@@ -50,8 +50,8 @@ class CleanerScheduler:
         self._engine = weakref.ref(engine)
         self._guard = Outage(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
-        self._groups: Groups | None = None
-        """None until the scheduler is started."""
+        self.groups: Groups | None = None
+        """None until the scheduler is started, or a vacuum cleans."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -60,12 +60,12 @@ class CleanerScheduler:
         if self._cleaner is None:
             from kafkalite.storage.cleaner.cleaner import Cleaner  # noqa: PLC0415  (slow to import)
 
-            self._cleaner = Cleaner(engine, lambda: self._groups)
+            self._cleaner = Cleaner(engine, lambda: self.groups)
         return self._cleaner
 
     def start(self, engine: Engine, groups: "Groups") -> None:
         """Clean regularly while the store is open. Call it again after the store's settings change."""
-        self._groups = groups
+        self.groups = groups
         engine.hooks.on_reopen, engine.allocator.on_new_segment = self._start_timer, self._clean_for_space
         engine.allocator.on_full = self._make_room
         self._start_timer()

@@ -60,7 +60,6 @@ from kafkalite.system.locks import CleanerLock
 
 CHUNK_BYTES: Final = 16 << 20
 """Maximum bytes copied between two calls of the progress callback."""
-UNFINISHED: Final = "-unfinished"
 LOCK_NAME: Final = "backup-lock"
 STORE_NAME: Final = "store"
 
@@ -149,7 +148,7 @@ def _refuse_existing(place: Place) -> None:
 @contextlib.contextmanager
 def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
-    directory = place.path.with_name(place.path.name + UNFINISHED)
+    directory = place.staging
     fd = _claim(directory, place)
     unlock = disk.unlock_call(fd, 0)
     try:
@@ -168,6 +167,13 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
             disk.close(fd)
         with contextlib.suppress(OSError):  # only now: Windows cannot remove a directory with an open file
             disk.remove_directory(directory)
+
+
+def remove_staging(place: Place) -> None:
+    """Remove what a killed backup or restore to this place has left. Raises `StoreBusyError` if one is running."""
+    if os.path.lexists(place.staging / LOCK_NAME):
+        with staging_for(place, None):
+            pass
 
 
 def _claim(directory: Path, place: Place) -> int:

@@ -29,7 +29,8 @@ pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is
 
 The rows that every commit writes come last, side by side, so a commit copies fewer pages (this saves 0.6 µs). The end
 of a log is the last row of its batches, not a row of its own. The running maximum timestamp never decreases along a
-log, so a time is found by bisecting offsets: there is no table of times.
+log, so a time is found by bisecting offsets: there is no table of times. After a removal it is an upper bound
+(`cleaner.timestamps`).
 
 Rows of batches before their log's start, and of logs that belong to no topic anymore, have no effect. The cleaner
 deletes them a few at a time (`cleaner.changed_logs`).
@@ -584,12 +585,6 @@ def log_end(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
     return end, latest
 
 
-def latest_before(transaction: lmdb.Transaction, log_id: int, offset: int) -> int:
-    """Return the maximum timestamp of a log's batches that end before an offset."""
-    row = next(batches_backward(transaction, log_id, offset), None)
-    return row.max_timestamp if row else _log_row(transaction, log_id)[2]
-
-
 def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | None:
     """Return the first log from `log_id` on that has a row in a table; None when there is none."""
     if log_id >> 32:
@@ -598,19 +593,18 @@ def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | 
     return None if key is None else int.from_bytes(key[1:5], "big")
 
 
-def raise_timestamps(transaction: lmdb.Transaction, log_id: int, *, is_sorted: bool) -> None:
-    """Correct a log's running maximum timestamps after a removal: they include what was removed before its start.
-
-    Unless `is_sorted`, some rows have the maximum timestamp of their own batch only.
-    """
-    start, _, latest = _log_row(transaction, log_id)
-    for row in batches(transaction, log_id, start):
-        if row.max_timestamp >= latest:
-            if is_sorted:
-                return
-            latest = row.max_timestamp
-            continue
+def set_timestamp(transaction: lmdb.Transaction, log_id: int, row: BatchRow, latest: int) -> None:
+    """Set the running maximum timestamp in a batch's row."""
+    if latest != row.max_timestamp:
         transaction.put(_pack_batch_key(BATCH, log_id, row.last_offset), row._replace(max_timestamp=latest).encode())
+
+
+def raise_timestamps(transaction: lmdb.Transaction, log_id: int) -> None:
+    """Restore a log's running maximum timestamps, where some rows have that of their own batch only."""
+    latest = NO_TIMESTAMP
+    for row in batches(transaction, log_id, log_bounds(transaction, log_id)[0]):
+        latest = max(latest, row.max_timestamp)
+        set_timestamp(transaction, log_id, row, latest)
 
 
 def published_end(transaction: lmdb.Transaction, log_id: int, published: int) -> int:

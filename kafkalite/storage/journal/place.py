@@ -7,6 +7,9 @@ data/index-checkpoint              shop.klite-index-checkpoint
 data/index-reserve                 shop.klite-index-reserve
 data/index-upload-ID               shop.klite-index-upload-ID
 data/run/                          shop.klite-run/
+
+`Place` also names everything that kafkalite can leave beside a store; docs/format.md has the table. Whatever can hold
+records belongs in `unfinished_copies` or `damaged_originals`, or a purge would miss it.
 """
 
 import glob
@@ -22,6 +25,7 @@ from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
 
 SUPERBLOCK_NAME: Final = "superblock"
+UNFINISHED: Final = "-unfinished"
 BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """The format of `bootstrap.servers` in Kafka clients."""
 URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+(:[^/\\]*)?@[\w.-]+:")
@@ -82,6 +86,45 @@ class Place(NamedTuple):
     def vacuumed(self) -> Path:
         """The name of a single file after a vacuum has replaced it, until it is removed."""
         return Path(f"{self.path}.replaced")
+
+    @property
+    def staging(self) -> Path:
+        """The directory in which a backup or a restore builds this store."""
+        return Path(f"{self.path}{UNFINISHED}")
+
+    @property
+    def received(self) -> Path:
+        """The path of the leader's copy while a host receives it: see `replication.copying`."""
+        return Path(f"{self.path}-received")
+
+    @property
+    def etcd(self) -> Path:
+        """The directory of a host's own etcd, which has no records."""
+        return Path(f"{self.path}-etcd")
+
+    def old_replica(self, *, is_damaged: bool) -> Path:
+        """Return the path of a replica that the leader's copy has replaced. Only a damaged one is kept."""
+        return Path(f"{self.path}-{'damaged' if is_damaged else 'replaced'}")
+
+    def before_repair(self, number: int | str) -> Path:
+        """Return the path of the original that a repair keeps."""
+        return Path(f"{self.path}.damaged-{number}")
+
+    def unfinished_copies(self, *, is_replica: bool) -> list[Path]:
+        """Return what interrupted operations have left beside an open store, except `staging`, which has a lock."""
+        paths = [self.replacement]
+        if is_replica:  # otherwise `orders-received` is another store of the user's
+            paths += self.received, self.old_replica(is_damaged=False)
+        if not self.is_directory:
+            old = place_at(self.vacuumed, is_directory=False)
+            paths += old.index, old.index_lock, old.path
+        return list(filter(os.path.lexists, paths))
+
+    def damaged_originals(self) -> list[Path]:
+        """Return the damaged stores that were set aside. They may have the last copy of a record."""
+        prefix = self.before_repair("").name
+        found = [one for one in self.path.parent.glob(glob.escape(prefix) + "*") if one.name[len(prefix) :].isdecimal()]
+        return sorted(filter(os.path.lexists, [*found, self.old_replica(is_damaged=True)]))
 
     def access(self) -> FileAccess:
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""

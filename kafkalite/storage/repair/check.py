@@ -30,6 +30,7 @@ from kafkalite.errors import CorruptRecordError, KafkaliteError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.model import Progress
 from kafkalite.storage import recovery
+from kafkalite.storage.cleaner import timestamps
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.index import Index, Positions
@@ -216,6 +217,7 @@ class _Reading:
         self._journal = journal
         self._derived = derived
         self._derivation = Derivation(derived)
+        self.copied = self._derivation.copied
         self._report = report
         self._progress = progress
         self.headers: list[Header] = []
@@ -432,12 +434,27 @@ class _Comparison:
                 return
             start = rows[-1][0] + b"\0"
 
+    def _with_derived_timestamp(self, derived: lmdb.Transaction, key: bytes, value: bytes) -> Row:
+        """Return a batch's row for the comparison. After a removal, two indexes may have different valid bounds."""
+        if (other := index.get(derived, key)) is None or other == value or len(other) != len(value):
+            return key, value
+        log_id, row = int.from_bytes(key[1:5]), index.batch_row(key, other)
+        actual = index.batch_row(key, value)
+        has_removals = log_id in self._reading.copied or index.log_bounds(derived, log_id)[0]
+        if actual._replace(max_timestamp=row.max_timestamp) != row or (actual > row and not has_removals):
+            return key, value
+        with self._environment.reading, self._environment.snapshot() as transaction:
+            is_valid = timestamps.is_valid(transaction, self._journal, log_id, row.last_offset)
+        return key, other if is_valid else value
+
     def _compare(self, table: bytes, actual: Iterator[Row]) -> None:
         """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
         problems = self._report.problems
         with self._derived.begin() as derived:
             removed = StaleRows(derived)
             expected = _effective(index.rows(derived, table), removed)
+            if table == index.BATCHES:
+                actual = (self._with_derived_timestamp(derived, *row) for row in actual)
             differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
             problems += islice(differences, max(0, MAX_PROBLEMS - len(problems)))
 

@@ -314,15 +314,10 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
         report.problems.append("a batch from which records were deleted is damaged: deleted keys may be back")
 
 
-def sibling_place(place: Place, suffix: str) -> Place:
-    """Return a place next to the store's, in the same layout."""
-    return place_at(Path(f"{place.path}{suffix}"), is_directory=place.is_directory)
-
-
 def _unused_damaged_place(place: Place) -> Place:
     number = 1
     while True:
-        found = sibling_place(place, f".damaged-{number}")
+        found = place_at(place.before_repair(number), is_directory=place.is_directory)
         if not any(disk.path_identity(path) for path in (found.path, found.index, found.index_lock)):
             return found
         number += 1

@@ -15,7 +15,8 @@ from typing import NamedTuple
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.model import Progress
 from kafkalite.storage import opening, recovery
-from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.cleaner.cleaner import Groups
+from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import replacement, upload_state
@@ -39,39 +40,18 @@ class VacuumReport(NamedTuple):
     bytes_after: int
 
 
-def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) -> VacuumReport:
-    """Erase removed records and their keys, and shrink the store. No process may have the store open.
-
-    This does what `store.compact(purge=True)` does, including retention and compaction, and then rebuilds the index. A
-    single file is also replaced by a shorter one, if possible. A continuous backup may need a new snapshot afterward.
-
-    Args:
-        path: The store's file or directory.
-        progress: Called in this thread as `progress(done, total)` while a single file is copied, counted in bytes.
-
-    Returns:
-        The store's length before and after.
-
-    Raises:
-        StoreBusyError: A process has the store open.
-        StoreNotFoundError: There is no store at `path`.
-        NotAStoreError: `path` is not a kafkalite store.
-        NotLeaderError: The store is a replica.
-        CorruptRecordError: The store is damaged. It is left unchanged.
-        StoreFailedError: Removed records are left, for example in a batch whose codec is not installed.
-        StoreFullError: There is not enough space for the copies.
-        StorePermissionError: This user may not write to the store.
-    """
+def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progress | None) -> VacuumReport:
+    """See `kafkalite.vacuum`."""
     place = replacement.locate(path)
     repair.check_is_store(place)
     with repair.exclusive_access(place):
         before = _length(place)
     try:
-        problems = _purge(place)
+        problems = _purge(place, groups)
     except StoreFullError:
         if place.is_directory or not _shrink(place, progress):
             raise
-        problems = _purge(place)
+        problems = _purge(place, groups)
     is_replaced = not place.is_directory and _shrink(place, progress)
     try:
         with repair.exclusive_access(place):
@@ -93,7 +73,7 @@ def _opened(place: Place) -> contextlib.closing[Engine]:
     return contextlib.closing(open_engine(place.path, create=False, read_only=False, durability=None, settings={}))
 
 
-def _purge(place: Place) -> Sequence[str]:
+def _purge(place: Place, groups: Groups) -> Sequence[str]:
     """Purge a store, unless it is damaged; return the problems."""
     with _opened(place) as engine:
         if engine.is_following:
@@ -108,6 +88,7 @@ def _purge(place: Place) -> Sequence[str]:
         except CorruptRecordError as error:
             raise _damaged(place, error) from error
         upload_state.release(place, engine.journal.store_id)
+        scheduler_of(engine).groups = groups
         return cleaner_of(engine).clean(force=True, purges=True).problems
 
 

@@ -37,7 +37,7 @@ class Leadership(Protocol):
         """Step down because a confirmed commit could not be indexed, so that the next leader indexes it."""
 
     def wait_for_purge(self, number: int) -> Sequence[str]:
-        """Wait for the followers' part of a purge, without WRITE; return the hosts that have not done it in time."""
+        """Wait for the followers' part of a purge, without WRITE; return where removed records are left."""
 
 
 class NotLeader:

@@ -305,3 +305,36 @@ def test_a_record_that_is_in_flight_or_waits_for_a_retry_is_not_finished(store: 
         group.reject(records[2])
         group.commit()
         assert start_after_cleaning(store, jobs) == 5
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_deleted_record_loses_its_pending_retry(store: Store, is_compacted: bool) -> None:
+    jobs = store.topic("jobs", key_index=True)
+    jobs.append_many([b"job"] * 3, keys=[b"a", b"b", b"c"])
+    with Kind(store, is_queue=True).member(jobs) as group:
+        for record in group.poll(max_records=3, timeout=30):
+            group.release(record, delay=3600)
+        group.commit()
+        if is_compacted:
+            jobs.append(b"new", key=b"b")
+            jobs.alter(cleanup_policy="compact")
+            store.compact()
+        else:
+            jobs.delete_key(b"b")
+        assert [one["delayed"] for one in group.describe()] == [2]
+        jobs.delete_key(b"a")
+        jobs.delete_key(b"c")
+        assert b"job" not in [one.value for one in group.records(until="end")]
+
+
+@pytest.mark.parametrize("delay", [0, 3600])
+def test_a_released_record_is_not_delivered_again_after_its_deletion(store: Store, delay: int) -> None:
+    jobs = store.topic("jobs", key_index=True)
+    jobs.append_many([b"job"] * 2, keys=[b"a", b"b"])
+    with Kind(store, is_queue=True).member(jobs) as group:
+        (record,) = group.poll(max_records=1, timeout=30)
+        jobs.delete_key(b"a")
+        group.release(record, delay)
+        group.commit()
+        assert [one["delayed"] for one in group.describe()] == [0]
+        assert [one.key for one in group.records(until="end")] == [b"b"]

@@ -303,3 +303,18 @@ def test_deleting_a_key_needs_the_index(store: kafkalite.Store) -> None:
     with pytest.raises((TopicSettingsError, UnsupportedError), match=r"key_index|delete_key"):
         topic.delete_key(b"a")
     assert len(list(topic.read())) == 3
+
+
+@needs_kafkalite
+def test_after_a_tombstone_both_its_offset_and_none_can_be_expected(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key_index=True)
+    topic.append_many([b"v", None], keys=[b"k"] * 2)
+    with pytest.raises(OffsetConflictError, match="last record at offset 1, not at 0"):
+        topic.append(b"stale", key=b"k", expected_key_offset=0)
+    topic.append(None, key=b"k", expected_key_offset=1)
+    topic.append(None, key=b"k", expected_key_offset=-1)
+    topic.append_many([None], keys=[b"k"], expected_key_offset=3)
+    with store.transaction() as tx:
+        tx.send(topic, None, key=b"k", expected_key_offset=4)
+    with pytest.raises(OffsetConflictError):
+        topic.append(b"stale", key=b"k", expected_key_offset=4)

@@ -213,3 +213,20 @@ def test_progress_that_an_open_transaction_hides_is_waited_for(
     again._stop = type("Stop", (Event,), {"wait": wait})()
     assert again.run(until="end") == (0, 0)
     assert rows(copy) == rows(shop)
+
+
+@pytest.mark.parametrize("count", [1, 12, 20])
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_mirror_continues_after_a_deletion_under_temporary_settings(
+    shop: Store, copy: Store, is_compacted: bool, count: int
+) -> None:
+    run(shop, copy)
+    topic, numbers = shop.topic("t"), range(20 - count, 20)
+    topic.alter(key_index=True, cleanup_policy="compact" if is_compacted else "delete")
+    for number in () if is_compacted else numbers:
+        topic.delete_key(b"%d" % number)
+    add(shop, numbers)
+    shop.compact()
+    topic.alter(key_index=False, cleanup_policy="delete")
+    run(shop, copy)
+    assert [int(one.value or b"") for one in copy.topic("t").read()] == [*range(20), *numbers]

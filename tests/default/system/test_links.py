@@ -11,8 +11,8 @@ import pytest
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.errors import StoreLocationError
-from kafkalite.storage.copy.backup import LOCK_NAME, UNFINISHED
-from kafkalite.storage.journal.place import Place, resolve
+from kafkalite.storage.copy.backup import LOCK_NAME
+from kafkalite.storage.journal.place import UNFINISHED, Place, resolve
 from kafkalite.storage.replica import leadership
 
 pytestmark = pytest.mark.needs("symlinks")

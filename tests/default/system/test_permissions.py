@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite import vacuum
 from kafkalite.api.store import engine_of
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.repair.repair import repair
-from kafkalite.storage.repair.vacuum import vacuum
 from kafkalite.system.access import FileAccess
 from kafkalite.system.permissions import of_directory_store
 from tests.default.storage.kit import flip, frames_of

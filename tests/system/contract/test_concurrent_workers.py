@@ -5,6 +5,7 @@ import random
 import threading
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
@@ -189,3 +190,16 @@ def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: 
             offset = int(value[2:])
             assert offset <= finished, f"{value} began before the previous record was finished"
             finished = max(finished, offset + (what == "handled"))
+
+
+@pytest.mark.full
+@not_on_clusters
+@both_kinds
+def test_a_pool_does_not_wait_for_the_retry_of_a_deleted_record(store: kafkalite.Store, is_queue: bool) -> None:
+    jobs = store.topic("jobs", key_index=True)
+    jobs.append_many([b"bad", b"a"], keys=[b"deleted", b"kept"])
+    with ThreadPoolExecutor() as threads:
+        threads.submit(until, lambda: bool(values("failed")) and jobs.delete_key(b"deleted") > 0)
+        join: Any = store.share_group if is_queue else store.consumer_group
+        join("g", jobs).run(handlers.blocking, workers=1, until="end", backoff=60)
+    assert (values("began"), values("handled")) == (["bad", "a"], ["a"])

@@ -22,6 +22,11 @@ def test_all_replicas_are_purged_even_one_that_was_down(hosts: Hosts, tmp_path: 
         assert store.compact(purge=True).problems == ()
         assert [remains(tmp_path / name, GONE) for name in "abc"] == [{}] * 3
 
+        (tmp_path / "b-damaged").mkdir()
+        (problem,) = store.compact(purge=True).problems
+        assert "b-damaged on host b" in problem
+        (tmp_path / "b-damaged").rmdir()
+
         store.topic("later").append(b"GONE-later")
         until(lambda: bool(remains(tmp_path / "c", GONE)))
         hosts.stop("c")

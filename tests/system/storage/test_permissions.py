@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.storage.repair.vacuum import vacuum
+from kafkalite import vacuum
 from tests.default.system.test_permissions import use_everything
 from tests.kit.forks import Board, Forked
 from tests.kit.manual_clock import until

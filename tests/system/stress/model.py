@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import kafkalite
-from kafkalite import OffsetConflictError
+from kafkalite import OffsetConflictError, vacuum
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownPartitionError
@@ -31,7 +31,6 @@ from kafkalite.mirror import Mirror
 from kafkalite.server.groups.share_member import ServedMember
 from kafkalite.server.logs.partition_log import Appended, FetchedPartition, FetchRange, PartitionLogs, ProducedBatch
 from kafkalite.server.logs.transactions import TransactionalProducer
-from kafkalite.storage.repair.vacuum import vacuum
 from tests.kit.wire_client import one_record_batch
 
 STEPS: Final = 220

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Store, TopicPartition
+from kafkalite import Store, TopicPartition, vacuum
 from kafkalite.api.store import engine_of
 from kafkalite.errors import InvalidTimestampError
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -19,7 +19,6 @@ from kafkalite.local.share_groups.state_machine import MAX_SPANS
 from kafkalite.storage import delayed
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.internal_logs import DELAYED_LOG
-from kafkalite.storage.repair.vacuum import vacuum
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore

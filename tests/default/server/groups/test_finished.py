@@ -17,8 +17,8 @@ def test_a_classic_group_counts_from_its_assignment_and_not_beyond_the_end(open_
     with kafkalite.serve(store, port=0) as server:
         settings = {"bootstrap.servers": server.bootstrap, "group.id": "classic", "enable.auto.commit": False}
         with confluent_kafka.Consumer(settings) as consumer:
-            consumer.subscribe(["jobs"])
-            until(lambda: consumer.poll(0.01) is None and bool(consumer.assignment()))
+            consumer.subscribe(["jobs", store.topic("other").name])
+            until(lambda: consumer.poll(0.01) is None and len(consumer.assignment()) == 2)
             with store.share_group("g", jobs) as group:
                 assert len(list(group.records())) == 3
             assert store.compact().expired == 0

@@ -225,3 +225,13 @@ def test_a_checkpoint_is_due_after_many_batches(
     with kafkalite.connect(path) as store:
         assert seen(store.topic("t")) == before
         assert store.check().ok
+
+
+def test_a_batch_in_which_one_record_has_no_timestamp_is_not_merged(store: Store) -> None:
+    store.topic("t")
+    engine = engine_of(store)
+    state = engine.topic("t")
+    for _ in range(3):
+        mixed = native.encode([b"a", b"b"], base_timestamp=0, timestamp_deltas=[-1, clock.now_ms()])
+        engine.append([Append(state.log_ids[0], mixed, state)])
+    assert (store.compact().merged, len(stored(store))) == (0, 3)

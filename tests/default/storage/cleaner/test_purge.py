@@ -15,7 +15,9 @@ from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError,
 from kafkalite.formats.records import compression, kafka_v2
 from kafkalite.formats.records.envelope import parse, seal
 from kafkalite.storage import delayed
+from kafkalite.storage.cleaner import changed_logs, purge
 from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.copy.backup import LOCK_NAME, STORE_NAME
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import segment, upload_state
@@ -332,3 +334,59 @@ def test_a_replica_is_not_vacuumed(path: Path) -> None:
         engine_of(store).set_replica(new_replica_id(), 0)
     with pytest.raises(NotLeaderError, match="compact --purge"):
         kafkalite.vacuum(path)
+
+
+def test_a_follower_is_not_purged_while_it_has_dead_segments(copies: list[Store]) -> None:
+    first, second = map(engine_of, copies)
+    Leader(first, 1, FollowerJournal(second))
+    remove_in_every_way(copies[0])
+    copies[0].compact(purge=True)
+    changed_logs.update(second)
+    blocked = purge.Purge(second, free=lambda: 0)
+    blocked.follow()
+    assert (len(blocked.problems), purge.is_pending(second)) == (1, True)
+    cleaner_of(second).clean()
+    assert not purge.is_pending(second)
+
+
+def test_every_replica_deletes_its_unfinished_copies(copies: list[Store], tmp_path: Path) -> None:
+    first, second = map(engine_of, copies)
+    Leader(first, 1, FollowerJournal(second))
+    left = [
+        tmp_path / f"{host}{name}" for host in "ab" for name in ("-received", "-replaced", ".replacing", "-unfinished")
+    ]
+    for directory in left:
+        directory.mkdir()
+        (directory / LOCK_NAME).touch()
+        (directory / STORE_NAME).write_bytes(b"GONE-copy")
+    assert copies[0].compact(purge=True).problems == ()
+    cleaner_of(second).clean()
+    assert not any(map(Path.exists, left))
+
+
+def test_a_purge_names_damaged_originals_and_leaves_other_stores(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "s[1].db")
+    names = "-damaged", ".damaged-2", ".damaged-2-index", "-received", "-unfinished", ".replaced"
+    *kept, vacuumed = paths = [tmp_path / f"s[1].db{name}" for name in names]
+    for one in paths:
+        one.write_bytes(b"GONE-copy")
+    assert store.compact(purge=True).problems == tuple(map(purge.DAMAGED_ORIGINAL.format, kept[:2]))
+    assert (all(map(Path.exists, kept)), vacuumed.exists()) == (True, False)
+
+
+def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClock) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("old", retention_ms=1000).append(b"GONE-expired")
+        jobs = store.topic("jobs", delete_finished=True)
+        jobs.append(b"GONE-finished")
+        with store.share_group("g", jobs) as group:
+            assert len(list(group.records(until="end"))) == 1
+        jobs.append(b"waiting")
+        before, index_path = contents(store), engine_of(store).place.index
+    manual_clock.advance(HOUR)
+    assert kafkalite.check(path).ok
+    index_path.unlink()
+    assert kafkalite.repair(path).outcome == "index"
+    assert independent_reader.read(path) == before
+    kafkalite.vacuum(path)
+    assert (remains(path, GONE), independent_reader.read(path)["jobs", 0]) == ({}, before["jobs", 0][1:])

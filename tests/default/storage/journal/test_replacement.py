@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.errors import StoreBusyError, StoreExistsError, StorePermissionError
 from kafkalite.storage import opening
 from kafkalite.storage.journal import replacement
-from kafkalite.storage.journal.place import Place, resolve
+from kafkalite.storage.journal.place import Place, place_at, resolve
 from kafkalite.storage.repair import repair
 from kafkalite.system import disk
 from kafkalite.system.locks import ProcessLock
@@ -42,11 +42,15 @@ def replace(place: Place, at: str = "", action: Callable[[], object] = bool) -> 
 
     with pytest.MonkeyPatch.context() as patch, repair.exclusive_access(place) as release:
         patch.setattr(disk, "on_step", on_step)
-        replacement.replace(place, repair.sibling_place(place, ".kept"), release)
+        replacement.replace(place, kept_place(place), release)
 
 
 def kill() -> None:
     raise Killed
+
+
+def kept_place(place: Place) -> Place:
+    return place_at(Path(f"{place.path}.kept"), is_directory=place.is_directory)
 
 
 def killed(place: Place, at: str = "rename s.db.replacing") -> None:

@@ -15,7 +15,7 @@ from kafkalite.storage.journal import replacement
 from kafkalite.storage.repair import repair
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
-from tests.default.storage.journal.test_replacement import killed, make, read
+from tests.default.storage.journal.test_replacement import kept_place, killed, make, read
 from tests.default.storage.kit import Fault, Killed
 from tests.kit.ledger import LEDGER
 from tests.kit.procs import python
@@ -60,7 +60,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
 
     def action() -> None:
         with repair.exclusive_access(old) as release:
-            replacement.replace(old, repair.sibling_place(old, ".kept"), release)
+            replacement.replace(old, kept_place(old), release)
 
     found = []
     for step, (flushed, pending) in enumerate(record_names(root, action)):
@@ -123,7 +123,7 @@ print("done", flush=True)
 @pytest.mark.parametrize("is_directory", [False, True])
 def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: Path, is_directory: bool) -> None:
     old = make(tmp_path / "s.db", b"first", is_directory=is_directory)
-    kept, count = repair.sibling_place(old, ".kept"), 0
+    kept, count = kept_place(old), 0
     with python(APPEND, old.path, "40") as writer:
         writer.wait_for("ready")
         while writer.is_running():

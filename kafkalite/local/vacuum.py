@@ -1,0 +1,33 @@
+"""`vacuum`, with the view of groups that the cleaner of an open store has."""
+
+import os
+
+from kafkalite.local.cleaning import LocalGroups
+from kafkalite.model import Progress
+from kafkalite.storage.repair.vacuum import VacuumReport, vacuum_store
+
+
+def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) -> VacuumReport:
+    """Erase removed records and their keys, and shrink the store. No process may have the store open.
+
+    This does what `store.compact(purge=True)` does, including retention and compaction, and then rebuilds the index. A
+    single file is also replaced by a shorter one, if possible. A continuous backup may need a new snapshot afterward.
+
+    Args:
+        path: The store's file or directory.
+        progress: Called in this thread as `progress(done, total)` while a single file is copied, counted in bytes.
+
+    Returns:
+        The store's length before and after.
+
+    Raises:
+        StoreBusyError: A process has the store open.
+        StoreNotFoundError: There is no store at `path`.
+        NotAStoreError: `path` is not a kafkalite store.
+        NotLeaderError: The store is a replica.
+        CorruptRecordError: The store is damaged. It is left unchanged.
+        StoreFailedError: Removed records are left, for example in the damaged original that a repair has kept.
+        StoreFullError: There is not enough space for the copies.
+        StorePermissionError: This user may not write to the store.
+    """
+    return vacuum_store(path, LocalGroups(), progress)
