@@ -339,7 +339,7 @@ class CompactReport(NamedTuple):
         superseded: The number of records removed by compaction.
         freed_bytes: The total size in bytes of the freed segments.
         problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
-            that a continuous backup still needs. A purge is complete only if there are none.
+            that a backup or a check still needs. A purge is complete only if there are none.
         expired: The number of records removed by retention or `delete_finished`.
         merged: The number of small batches that were merged into larger ones.
     """

@@ -28,7 +28,7 @@ class Stats:
         appended_bytes: Bytes appended to the journal, compressed and including frames.
         flushes: The number of successful flushes.
         flush_seconds: The total time spent flushing, in seconds.
-        is_cleaning: Whether a process is cleaning the store, or reading its whole journal for a check or a backup.
+        is_cleaning: Whether a process is cleaning the store.
         backup_lag_seconds: Upper bound of the age in seconds of the oldest commit that a continuous backup lacks; 0 for
             none. None without a continuous backup.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.

@@ -664,6 +664,7 @@ class Store:
             A report. Test `report.ok`, or print it for details.
 
         Raises:
+            StoreBusyError: In three attempts, appends needed the space of records that were still to be checked.
             UnsupportedError: The store is a `kafka://` connection.
         """
         self._handle.check_open()
@@ -678,8 +679,8 @@ class Store:
         later commit either entirely or not at all. It is closed cleanly, so it opens without recovery, even read-only.
         Records are not verified; call `check()` on the backup for that.
 
-        Readers in this process wait while the index (about 90 bytes per batch) is copied. A crash leaves
-        `<path>-unfinished`, which the next backup removes.
+        Deleted records keep their space until they are copied. If appends need that space, the backup restarts. A crash
+        leaves `<path>-unfinished`, which the next backup removes.
 
         Args:
             path: The destination, which must not exist. It selects a single file or a directory as in `connect`, so a
@@ -692,7 +693,7 @@ class Store:
 
         Raises:
             StoreExistsError: `path` already exists.
-            StoreBusyError: Another backup to `path` is in progress.
+            StoreBusyError: Another backup to `path` is in progress, or appends took its space in three attempts.
             StoreFullError: The destination disk is full.
             StorePermissionError: The destination is not writable.
             CorruptRecordError: A segment is missing or truncated.
@@ -721,7 +722,7 @@ class Store:
             The number of records removed by retention and by compaction, the bytes freed, and any problems found.
 
         Raises:
-            StoreBusyError: Another process is cleaning, checking or backing up the store.
+            StoreBusyError: Another process is cleaning the store.
             StoreFullError: The disk is full.
             StoreFailedError: A flush failed.
             NotLeaderError: `purge` was passed for a replica's files. Connect through `kafka://` instead.

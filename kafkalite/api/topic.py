@@ -758,7 +758,7 @@ class Topic(Generic[K, V]):
             TopicSettingsError: The topic has no key index.
             RecordTooLargeError: The batches that contain the key exceed `max_commit_bytes`. Nothing was deleted.
             CorruptRecordError: A batch that contains the key is damaged. Nothing was deleted.
-            StoreBusyError: The store was being cleaned, checked or backed up for 60 seconds. Nothing was deleted.
+            StoreBusyError: The store was being cleaned for 60 seconds. Nothing was deleted.
             StoreFullError: There is no room for the rewritten batches. Nothing was deleted.
             OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
             UnsupportedError: The store is an Apache Kafka cluster.

@@ -35,14 +35,14 @@ from kafkalite.errors import (
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import log, rarely
 from kafkalite.storage.copy import shipping
+from kafkalite.storage.copy.retained import RetainedJournal
 from kafkalite.storage.copy.shipping import JournalSpan
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import upload_state
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.upload_state import UploadState
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import CleanerLock
 
 OBJECT_BYTES: Final = 16 * MIB
 """Journal bytes in one object, unless a single commit is larger."""
@@ -324,16 +324,16 @@ class Shipper:
         return is_old or (size > RENEWAL_BYTES and size > 2 * shipping.used_bytes(self._engine) + RENEWAL_BYTES)
 
     def _take_snapshot(self) -> None:
-        """Choose the contents of a snapshot, if one is needed. A periodic one does not wait for the cleaner."""
+        """Choose the contents of a snapshot, if one is needed."""
         engine, generation = self._engine, self._generation
         if generation is not None and not self._is_renewal_due(generation):
             return
         with (
             contextlib.suppress(*([StoreBusyError] if generation else [])),
-            CleanerLock(engine.current_location().file, shared=True, timeout=0 if generation else DEFAULT_TIMEOUT),
+            RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained,
         ):
             now_ms, end = clock.now_ms(), shipping.durable_end(engine)
-            spans = shipping.all_spans(engine.journal, end)
+            spans = shipping.all_spans(retained, end)
             self._snapshot = _Snapshot(spans, end, sum(span.size for span in spans), now_ms)
             self._write_upload_state()
 

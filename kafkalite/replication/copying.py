@@ -1,9 +1,9 @@
 """Full copies of a store, from the leader to a host whose replica is missing or has diverged.
 
 The leader streams its journal as a tar archive, directly from the live segments. So even a large store starts to arrive
-immediately and needs no extra space on the leader's disk. No segment is freed during the transfer. The host unpacks the
-archive next to its store, turns it into a new replica, verifies it completely, and only then removes its old store. An
-old store that was too damaged to compare with the leader's journal is kept as NAME-damaged.
+immediately and needs no extra space on the leader's disk. The segments are retained until they are sent. The host
+unpacks the archive next to its store, turns it into a new replica, verifies it completely, and only then removes its
+old store. An old store that was too damaged to compare with the leader's journal is kept as NAME-damaged.
 """
 
 import io
@@ -15,14 +15,14 @@ from typing import IO, Any, Final
 from kafkalite.api.connect import connect
 from kafkalite.log import log
 from kafkalite.storage import opening
-from kafkalite.storage.copy.backup import parts_of, superblock_of
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.copy.backup import superblock_of
+from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, place_at, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk, permissions
-from kafkalite.system.locks import CleanerLock
 
 TIMEOUT: Final = 60.0
 """Seconds without progress after which a copy is aborted."""
@@ -30,20 +30,21 @@ CHUNK_BYTES: Final = 1 << 20
 
 
 def send(engine: Engine, connected: socket.socket) -> None:
-    """Send a copy of the store as of now."""
+    """Send a copy of the store as of now. After an `EvictedError`, the host has an incomplete one."""
     connected.settimeout(TIMEOUT)
     with (
-        CleanerLock(engine.current_location().file, shared=True, timeout=DEFAULT_TIMEOUT),
+        RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained,
         connected.makefile("wb") as stream,
         tarfile.open(fileobj=stream, mode="w|", bufsize=CHUNK_BYTES) as archive,
     ):
         now = engine.positions()
+        parts = retained.snapshot(now.tail)
         sealed = superblock_of(engine)._replace(
             state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
         )
         _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
-        for header, end in parts_of(engine.journal, now):
-            _add(archive, segment.file_name(header.number), end, _Frames(engine.journal, header.number))
+        for part in parts:
+            _add(archive, segment.file_name(part.header.number), part.end, _Frames(engine.journal, retained, part))
 
 
 def _add(archive: tarfile.TarFile, name: str, size: int, source: Any) -> None:
@@ -53,15 +54,22 @@ def _add(archive: tarfile.TarFile, name: str, size: int, source: Any) -> None:
 
 
 class _Frames:
-    """A segment's bytes, as a file."""
+    """A segment's bytes, as a file. It fails before its last byte if it was evicted, so the archive is incomplete."""
 
-    def __init__(self, journal: Journal, number: int) -> None:
+    def __init__(self, journal: Journal, retained: RetainedJournal, part: SegmentToCopy) -> None:
         self._journal = journal
-        self._at = segment.position_of(number, 0)
+        self._retained = retained
+        self._part = part
+        self._at = 0
 
     def read(self, size: int) -> bytes:
-        data = self._journal.read(self._at, size)
+        header, end = self._part
+        data = self._journal.read(segment.position_of(header.number, self._at), size)
+        if not self._at:
+            data = header.encode() + header.encode_link() + data[segment.HEADER_SIZE :]
         self._at += size
+        if self._at == end:
+            self._retained.release_oldest()
         return data
 
 

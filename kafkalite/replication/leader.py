@@ -52,13 +52,13 @@ from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions, refusal
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL, LATE_HOST
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.recovery import whole_path
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import FREEING_TIMEOUT, SegmentLocks
 
 REPLICA_TIMEOUT: Final = 2.0
 """Seconds after which an in-sync replica is removed if it has not acknowledged the available data."""
@@ -67,7 +67,7 @@ ISOLATION_SECONDS: Final = 4.0
 RETAIN_SECONDS: Final = 60.0
 """How long segments are retained for a replica that is lagging and not catching up."""
 MAX_COPY_PAUSE: Final = 30.0
-"""After a failed copy the leader pauses, twice as long each time, so that its cleaner can run."""
+"""After a failed copy the leader pauses, twice as long each time, so that its cleaner can free segments."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits for the followers."""
 PURGE_TIMEOUT: Final = 60.0
@@ -331,26 +331,33 @@ class Leader:
 
 
 class _Retention:
-    """Locks the cleaner out while a replica catches up, so that the segments that it needs next are not freed."""
+    """Retains the segments that a replica needs next while it catches up. After an eviction, it gets a full copy."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._lock = contextlib.ExitStack()
+        self._first = 0
         self._deadline: Deadline | None = None
         self._min_lag: int | None = None
 
-    def begin(self, timeout: float) -> None:
-        """Lock the cleaner out; raise `StoreBusyError` if it is still running after `timeout` seconds."""
+    def begin(self, position: int, timeout: float) -> None:
+        """Retain the journal from a position on; raise `StoreBusyError` if a part is being freed until the timeout."""
         if self._deadline is None:
-            self._lock.enter_context(CleanerLock(self._engine.current_location().file, shared=True, timeout=timeout))
+            self._locks, self._first = SegmentLocks(self._engine.current_location().file), segment.number_of(position)
+            self._locks.retain(self._first, timeout=timeout)
             self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
+
+    def advance(self, position: int) -> None:
+        """Release the segments before the one in which the replica now ends."""
+        if self._deadline is not None and segment.number_of(position) > self._first:
+            self._first = segment.number_of(position)
+            self._locks.retain(self._first)
 
     def extend(self) -> None:
         if self._deadline is not None:
             self._deadline = Deadline(RETAIN_SECONDS)
 
     def update(self, lag: int | None) -> None:
-        """Release the lock if the replica has caught up, or is not catching up. `lag` is None while it reads a copy."""
+        """Release all if the replica has caught up, or is not catching up. `lag` is None while it reads a copy."""
         if self._deadline is None:
             return
         if lag and (self._min_lag is None or lag < self._min_lag):
@@ -360,8 +367,9 @@ class _Retention:
             self.release()
 
     def release(self) -> None:
-        self._deadline = None
-        self._lock.close()
+        if self._deadline is not None:
+            self._deadline = None
+            self._locks.close()
 
 
 class _Peer:
@@ -470,7 +478,7 @@ class _Peer:
             return False
         if copy not in leader.record.in_sync and not leader.scrubber.damage:
             with contextlib.suppress(StoreBusyError):
-                self._retention.begin(0)
+                self._retention.begin(common.position, 0)
         connection.send(Message(START, epoch, published.position, common.position))
         self._check_ack(connection.receive(), common.position)
         with leader.changed:
@@ -496,7 +504,7 @@ class _Peer:
             self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
         else:
             log().info("%s is receiving a full copy", self.member.name)
-            self._retention.begin(DEFAULT_TIMEOUT)
+            self._retention.begin(leader.rules.published.position, FREEING_TIMEOUT)
             self._is_copying = True
             connection.send(Message(COPY, leader.record.epoch))
             copying.send(leader.engine, connection.socket)
@@ -567,6 +575,7 @@ class _Peer:
                 self.caught_up_at = leader.follower_contact_at
             leader.changed.notify_all()
         self._retention.update(end - at)
+        self._retention.advance(at)
         if not leader.is_open:
             leader.poll()
 

@@ -7,22 +7,21 @@ pass runs at full speed, and so does one after `verify_now`. All others are thro
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
 from kafkalite.log import log, rarely
-from kafkalite.storage.copy.backup import SegmentToCopy, parts_of
+from kafkalite.storage.copy.retained import SegmentToCopy, current_parts
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
-from kafkalite.system.locks import CleanerLock
 
 BYTES_PER_SECOND: Final = 4 << 20
 CHUNK_BYTES: Final = 1 << 18
 PAUSE_SECONDS: Final = 5.0
 """Time between two passes."""
-LOCK_TIMEOUT: Final = 1.0
 
 
 class Scrubber:
@@ -56,7 +55,7 @@ class Scrubber:
         while not self._is_closed:
             try:
                 self._scrub(is_urgent=is_urgent)
-            except (KafkaliteError, OSError) as error:  # such as a busy cleaner, or no free descriptor
+            except (KafkaliteError, OSError) as error:  # such as no free descriptor
                 rarely.info("%s could not be verified: %s", self._engine.place.path, str(error))
             self.has_verified.set()
             if not self._is_closed:
@@ -82,35 +81,25 @@ class Scrubber:
 def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
     """Verify the published journal, or `only` one segment of it, and yield the size of each chunk that is read.
 
-    The cleaner may free segments meanwhile, so a failure counts only if it recurs while the cleaner is locked out.
+    The cleaner may free segments meanwhile, so a failure counts only if it recurs, and the segment is still in use.
 
     Raises:
         CorruptRecordError: The journal is damaged.
-        StoreBusyError: The cleaner is running, so a failure could not be confirmed.
     """
     store_id = engine.journal.store_id
     with contextlib.closing(
         Journal(engine.current_location().segments(store_id), store_id)
     ) as journal:  # no file is cached
-
-        def parts(number: int | None) -> list[SegmentToCopy]:
-            return [one for one in parts_of(journal, engine.positions()) if number in (None, one.header.number)]
-
-        def without_cleaner() -> CleanerLock:
-            return CleanerLock(engine.current_location().file, shared=True, timeout=LOCK_TIMEOUT)
-
-        try:
-            found = parts(only)
-        except CorruptRecordError:
-            with without_cleaner():
-                found = parts(only)
-        for part in found:
+        parts = partial(current_parts, engine.positions, engine.journal)
+        for part in parts():
             try:
-                yield from _verify_segment(journal, part)
+                yield from _verify_segment(journal, part) if only in (None, part.header.number) else ()
             except CorruptRecordError:
-                with without_cleaner():
-                    for again in parts(part.header.number):
-                        sum(_verify_segment(journal, again))
+                try:
+                    sum(_verify_segment(journal, part))
+                except CorruptRecordError:
+                    if any(one.header.number == part.header.number for one in parts()):
+                        raise
 
 
 def _verify_segment(journal: Journal, part: SegmentToCopy) -> Iterator[int]:

@@ -4,11 +4,13 @@ A segment is prepared ahead, under SPARE, and then *announced* in the index, so 
 `storage.space` chooses its size. A commit that finds none appends nothing, releases WRITE, and calls `make_room`.
 
 That may run the cleaner, whose commits may need room too. The recursion ends there: a thread that holds CLEANER starts
-no other cleaning from here, and gets `StoreFullError` instead (`Cleaner.make_room`).
+no other cleaning from here, and gets `StoreFullError` instead.
 """
 
 import contextlib
+import threading
 from collections.abc import Callable
+from enum import IntEnum
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -32,6 +34,16 @@ TIMEOUT: Final = 60.0
 SHORT_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
+
+
+class Effort(IntEnum):
+    """How far a cleaning goes."""
+
+    REGULAR = 0
+    THOROUGH = 1
+    """Also removes the checkpoint, and compacts, merges and moves batches for a small gain."""
+    EVICTING = 2
+    """Also frees the segments that copies retain (`storage.copy.retained`)."""
 
 
 class OpenStore(Protocol):
@@ -61,8 +73,10 @@ class Allocator:
         """Whether a background task is about to prepare a segment."""
         self.on_new_segment: Callable[[], object] = lambda: None
         """The next segment has been prepared, or there is no room for it."""
-        self.on_full: Callable[[bool, int, float], object] = lambda *_: None
-        """Cleans in this thread, thoroughly or not, for this many bytes, after waiting at most this many seconds."""
+        self.on_full: Callable[[Effort, int, float], object] = lambda *_: None
+        """Cleans in this thread, for this many bytes, after waiting at most this many seconds."""
+        self.cleaning_thread = 0
+        """The id of this process's thread that holds CLEANER."""
 
     # Making room
 
@@ -73,12 +87,14 @@ class Allocator:
         `patience` limits the seconds to wait for a cleaning in progress.
         """
 
-        def clean(is_thorough: bool) -> None:
-            self.on_full(is_thorough, needed, min(deadline.left(), SHORT_TIMEOUT if priority else patience))
+        def clean(effort: Effort) -> None:
+            self.on_full(effort, needed, min(deadline.left(), SHORT_TIMEOUT if priority else patience))
 
         attempt = partial(self.prepare, needed, deadline) if needed else partial(self._admit, deadline)
-        remedies: list[Callable[[], None]] = [partial(clean, False), self._drop_large_spare, self._shrink_index]
-        remedies += partial(clean, True), self._shrink_index
+        regular, thorough, evicting = (partial(clean, effort) for effort in Effort)
+        remedies: list[Callable[[], None]] = [self._drop_large_spare]
+        if self.cleaning_thread != threading.get_ident():  # the others take CLEANER, or a lock that precedes it
+            remedies = [regular, *remedies, self._shrink_index, thorough, self._shrink_index, evicting]
         number = self._next_number()
         for remedy in remedies if priority is not Priority.FREEING else ():
             try:

@@ -112,7 +112,7 @@ class Engine:
         self._flushed_end = 0
         self._publish_is_due = False
         self._flush_guard = Outage(f"flushing {self.place.path}")
-        self.allocator.is_preparing = False
+        self.allocator.is_preparing, self.allocator.cleaning_thread = False, 0
         self._needs_flush = False
         self._armed = opened.page.armed
         self._schedule_changes = opened.page.schedule_changes

@@ -7,31 +7,34 @@ at the same time. So each lock also has a lock between threads, `threads`, which
     byte  lock      held by
        0  OPEN      every process that has the store open, shared; exclusively by one that needs sole access
        1  RECOVER   a process that opens or closes the store
-       2  CLEANER   exclusively by the process that cleans or copies the index; shared by full scans
+       2  CLEANER   the thread that cleans, or otherwise replaces batches
        3  FLUSH     the thread that flushes for all waiters
        4  SPARE     the thread that prepares the next segment
        5  WRITE     the thread that appends, or otherwise writes the index
        6  SERVER    the process that serves the store
+       8  CHECKPOINT  the thread that takes a checkpoint; no one waits for it
+    2^32  segments  one byte for each segment: shared by the copies that need it, exclusively while it is freed
     2^60  members   one byte for each member of a group, for its lifetime (`member_file`)
 
 POSIX locks and LMDB's lock file are not enough: a process loses a POSIX lock when it closes any descriptor of the file,
 and other programs can delete LMDB's lock file. A forked child shares the open file description, so it must never
 unlock: that would release the parent's lock.
 
-Locks are acquired in the order RECOVER, OPEN, CLEANER, SERVER, members, FLUSH, SPARE, WRITE, and released in any order.
-Within a process, a producer's commit lock and the registry of engines come before FLUSH. WRITE precedes every LMDB
-write transaction, because LMDB's own mutex has no timeout. `Index.reading` is innermost, except for the lock
-under which the index is mapped (`index_map`).
+Locks are acquired in the order RECOVER, OPEN, CHECKPOINT, CLEANER, segments, SERVER, members, FLUSH, SPARE, WRITE, and
+released in any order. The tests check that (`tests/kit/lock_order.py`). Within a process, a producer's commit lock and
+the registry of engines come before FLUSH. WRITE precedes every LMDB write transaction, because LMDB's own mutex has no
+timeout. `Index.reading` is innermost, except for the lock under which the index is mapped (`index_map`).
 
 Locks are polled. A wait inside the kernel would ignore the timeout, so a stopped holder would block all other processes
 forever. The holder writes its pid to the shared page, so that the timeout error can name it.
 """
 
+import contextlib
 import functools
 import itertools
 import operator
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -43,6 +46,11 @@ from kafkalite.system.shared_page import SharedPage
 FIRST_BYTE: Final = 1 << 61
 OPEN, RECOVER, CLEANER, FLUSH, SPARE, WRITE, SERVER = range(7)
 NAMES: Final = ("open", "recover", "cleaner", "flush", "spare", "write", "server")
+CHECKPOINT: Final = 8
+"""Not 7: on Windows, testing SERVER also tests the next byte."""
+FIRST_SEGMENT: Final = FIRST_BYTE + (1 << 32)
+SEGMENTS_END: Final = (1 << 32) - 1
+FREEING_TIMEOUT: Final = 60.0
 FIRST_MEMBER: Final = 1 << 60
 YIELDS: Final = 4
 MIN_SLEEP: Final = 20e-6
@@ -243,6 +251,45 @@ class CleanerLock:
         del self._file
 
 
+@contextlib.contextmanager
+def checkpoint_lock(path: Path) -> Iterator[None]:
+    """Hold CHECKPOINT on a descriptor of its own, or raise `StoreBusyError` immediately."""
+    file = disk.OpenFile(disk.open_file(path, write=True))
+    try:
+        ProcessLock("store's checkpoint", disk.lock_call(file.fd, FIRST_BYTE + CHECKPOINT)).take(0)
+        yield
+    finally:
+        disk.unlock_call(file.fd, FIRST_BYTE + CHECKPOINT)()
+        del file
+
+
+class SegmentLocks:
+    """Locks of segments, on a descriptor of their own, until `close`. See `storage.copy.retained`."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._file: disk.OpenFile | None = None
+        self._releases: list[Callable[[], object]] = []
+
+    def retain(self, first: int, end: int = SEGMENTS_END, timeout: float = FREEING_TIMEOUT) -> None:
+        """Share the locks of a range of numbers instead of the previous one, once none of them is being freed."""
+        file, byte, count = disk.OpenFile(disk.open_file(self._path, write=False)), FIRST_SEGMENT + first, end - first
+        ProcessLock("store's segment", disk.lock_call(file.fd, byte, exclusive=False, count=count)).take(timeout)
+        self.close()
+        self._file, self._releases = file, [disk.unlock_call(file.fd, byte, count=count)]
+
+    def exclude(self, numbers: Collection[int]) -> set[int]:
+        """Lock segments exclusively, without waiting. Return those that are retained instead."""
+        self._file = file = disk.OpenFile(disk.open_file(self._path, write=True))
+        self._releases = [disk.unlock_call(file.fd, FIRST_SEGMENT + number) for number in numbers]
+        return {number for number in numbers if not disk.is_taken(disk.lock_call(file.fd, FIRST_SEGMENT + number))}
+
+    def close(self) -> None:
+        while self._releases:
+            self._releases.pop()()  # a child that was forked meanwhile shares the descriptor
+        self._file = None
+
+
 class Locks:
     """The locks of one store, on one descriptor."""
 
@@ -271,6 +318,10 @@ class Locks:
     def is_cleaning(self) -> bool:
         """Return whether any process holds CLEANER, without acquiring it."""
         return disk.is_locked(self._fd, FIRST_BYTE + CLEANER, also_shared=True)
+
+    def retained(self, numbers: Iterable[int]) -> set[int]:
+        """Return the segments among these that a copy or a scan retains. Under CLEANER."""
+        return {number for number in numbers if disk.is_locked(self._fd, FIRST_SEGMENT + number, also_shared=True)}
 
     def close(self) -> None:
         """Refuse these locks from now on. The caller holds all `threads`."""

@@ -131,12 +131,12 @@ class Platform(Protocol):
     def grant_all(self, path: Path, access: FileAccess, /) -> None:
         """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
 
-    # Locks of one byte, which belong to the open file and end with the process
+    # Locks of `count` bytes, which belong to the open file and end with the process
 
-    def lock_call(self, fd: int, byte: int, /, *, exclusive: bool = True) -> Callable[[], object]:
+    def lock_call(self, fd: int, byte: int, /, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
         """Return a function that acquires a lock, or raises EAGAIN or EACCES. `fd` must not hold the lock yet."""
 
-    def unlock_call(self, fd: int, byte: int, /) -> Callable[[], object]:
+    def unlock_call(self, fd: int, byte: int, /, *, count: int = 1) -> Callable[[], object]:
         """Return a function that releases a lock, if it is held. It is C code, so that Ctrl-C cannot interrupt it."""
 
     def is_locked(self, fd: int, byte: int, /, *, also_shared: bool = False) -> bool:

@@ -26,8 +26,7 @@ In a replicated store the leader's cleaner appends. The followers receive its re
 
 A cleaning that a user asks for may also erase the removed records from the files (`purge`).
 
-CLEANER allows one cleaning at a time, and none while a process reads the whole journal (`check`, `backup`). WRITE is
-held for one small transaction at a time.
+CLEANER allows one cleaning at a time. WRITE is held for one small transaction at a time.
 """
 
 import contextlib
@@ -58,6 +57,7 @@ from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.log import ERROR, WARNING, Outage, log
 from kafkalite.model import CompactReport, Progress
 from kafkalite.storage import delayed, internal_logs
+from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
@@ -119,7 +119,7 @@ class Cleaner:
         """When each large table was last swept."""
         self._removed: dict[str, dict[int, int]] = {}
         """By topic and partition, the starts that retention has set since the offsets were last swept."""
-        self._was_blocked = False
+        self._was_blocked = self._can_evict = False
         self._exhausted_at = 0
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -127,7 +127,6 @@ class Cleaner:
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""
         self._thread = background.BackgroundThread(THREAD)
-        self._cleaning_thread = 0
         self._is_pending = False
         """Whether the space of removed records is still to be freed."""
         self._is_merging = self._is_closing = False
@@ -216,27 +215,29 @@ class Cleaner:
         except (KafkaliteError, OSError):  # the caller's records are removed in any case
             self._defer(RETRY_SECONDS)
 
-    def make_room(self, is_thorough: bool, needed: int, timeout: float) -> None:
+    def make_room(self, effort: Effort, needed: int, timeout: float) -> None:
         """Clean in this thread, because a commit of `needed` bytes would be refused. Raises as `locked`.
 
-        A thorough cleaning also does what is usually not worth its cost. Unless it has merged batches, which it does
-        only as far as necessary, it is not repeated until the journal changes.
+        A thorough cleaning is not repeated until the journal changes, unless it has merged batches, which it does only
+        as far as necessary.
         """
         engine, merged = self._engine(), 0
-        if engine is not None and not (is_thorough and engine.positions().tail == self._exhausted_at):
+        if engine is None or (effort is Effort.THOROUGH and engine.positions().tail == self._exhausted_at):
+            return
+        if effort is not Effort.EVICTING or self._can_evict:
             with contextlib.suppress(StoreFullError), self.locked(engine, timeout):
-                merged = self._clean(engine, force=is_thorough, needed=needed if is_thorough else None).merged
-            if is_thorough and not merged:
+                merged = self._clean(engine, effort, needed).merged
+            if effort and not merged:
                 self._exhausted_at = engine.positions().tail
 
     def replace_batches(self, engine: Engine, commit: Callable[[], T], needed: int) -> T:
         """Call a function that replaces batches, under CLEANER. If it finds the store full, clean and call it again."""
         with self.locked(engine, DEFAULT_TIMEOUT):
-            for is_thorough in (False, True):
+            for effort in Effort:
                 with contextlib.suppress(StoreFullError):
                     return commit()
                 with contextlib.suppress(StoreFullError):
-                    self._clean(engine, force=is_thorough, needed=needed if is_thorough else None)
+                    self._clean(engine, effort, needed)
             return commit()
 
     def clean_now(self) -> None:
@@ -300,19 +301,20 @@ class Cleaner:
             return CompactReport()
         engine.check_open()
         with self.locked(engine, timeout):
-            return self._clean(engine, force=force, purges=purges, progress=progress)
+            return self._clean(engine, Effort.REGULAR, math.inf, force=force, purges=purges, progress=progress)
 
     def _clean(
         self,
         engine: Engine,
+        effort: Effort,
+        needed: float,
         *,
-        force: bool,
-        needed: int | None = None,
+        force: bool = False,
         purges: bool = False,
         progress: Progress | None = None,
     ) -> CompactReport:
-        """Clean under CLEANER. If bytes are `needed`, also remove the checkpoint, and move batches for a small gain."""
-        is_short = needed is not None
+        """Clean under CLEANER. In a full store, merging stops once there is room for `needed` bytes."""
+        is_short, evicts = effort >= Effort.THOROUGH, effort is Effort.EVICTING
         self._is_pending = False
         started_ms, report = clock.now_ms(), CompactReport()
         with engine.reading, engine.snapshot() as transaction:
@@ -325,21 +327,23 @@ class Cleaner:
         freed = 0
         while not engine.is_following:
             try:
-                report = self._remove(engine, force, progress, merges=force and not is_short)
+                report = self._remove(engine, force or is_short, progress, merges=force)
                 break
             except StoreFullError:  # free what was removed so far, which may make room for the rest
                 room = engine.space.room(Priority.FREEING)
-                freed += (gain := self._free(engine, is_short=True))
+                freed += (gain := self._free(engine, is_short=True, evicts=evicts))
                 if not gain or engine.space.room(Priority.FREEING) <= room:
                     raise
         is_too_full_to_merge = force and engine.space.room(Priority.APPEND) < merging.MIN_ROOM
-        freed += self._free(engine, is_short=is_short)
+        freed += self._free(engine, is_short=is_short, evicts=evicts)
         if (is_short or is_too_full_to_merge) and not engine.is_following:
-            wanted, problems = math.inf if needed is None else needed + 2 * engine.space.segment_limit(), list[str]()
+            wanted, problems = needed + 2 * engine.space.segment_limit(), list[str]()
             with contextlib.suppress(StoreFullError):
                 for merged in merge_segments(engine, wanted, [] if purges else problems):
                     report = report._replace(merged=report.merged + merged)
-                    freed += self._free(engine)
+                    freed += (gain := self._free(engine, evicts=evicts) or self._free(engine, is_short=True))
+                    if not gain:  # a copy retains the segment
+                        break
             report = report._replace(problems=(*report.problems, *problems))
         if is_purged := purges or purge.is_pending(engine):
             work = purge.Purge(engine, partial(self._free, engine))
@@ -365,14 +369,14 @@ class Cleaner:
     @contextlib.contextmanager
     def locked(self, engine: Engine, timeout: float) -> Iterator[None]:
         """Hold CLEANER. Raises `StoreBusyError` after the timeout, or at once if this thread holds it."""
-        if self._cleaning_thread == threading.get_ident():
+        if engine.allocator.cleaning_thread == threading.get_ident():
             raise StoreBusyError("this thread is already cleaning the store: try again after that call has returned")
         with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
             try:
-                self._cleaning_thread = threading.get_ident()
+                engine.allocator.cleaning_thread = threading.get_ident()
                 yield
             finally:
-                self._cleaning_thread = 0
+                engine.allocator.cleaning_thread = 0
 
     def _record(self, transaction: lmdb.Transaction) -> None:
         """Record the last cleaning for other processes."""
@@ -388,9 +392,10 @@ class Cleaner:
         if is_due and sweep(engine, now_ms - period_ms) > SMALL_TABLE_ROWS:
             self._swept[name] = now_ms
 
-    def _free(self, engine: Engine, *, is_short: bool = False) -> int:
+    def _free(self, engine: Engine, *, is_short: bool = False, evicts: bool = False) -> int:
         """Free the rows and segments of removed records; return the freed bytes."""
-        space, path = (squeeze_segments if is_short else free_segments)(engine), engine.place.path
+        space, path = (squeeze_segments if is_short else free_segments)(engine, evicts=evicts), engine.place.path
+        self._can_evict = space.can_evict or (self._can_evict and not is_short)
         changed_logs.update(engine, finishes_sweeps=True)
         if space.freed:
             with contextlib.suppress(StoreFullError):

@@ -35,7 +35,8 @@ from kafkalite.storage import catalog
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
 from kafkalite.storage.commit import Copy, Relocation
-from kafkalite.storage.copy.backup import SegmentToCopy, parts_of, remove_staging
+from kafkalite.storage.copy.backup import remove_staging
+from kafkalite.storage.copy.retained import SegmentToCopy, current_parts
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
@@ -46,7 +47,7 @@ from kafkalite.system.clock import Deadline
 FACT: Final = ("purge",)
 PURGED: Final = ledger.MEMOS + b"purged"
 PATIENCE_SECONDS: Final = 10.0
-"""How long to wait for a continuous backup to upload the dead segments."""
+"""How long to wait for copies and scans to release the dead segments."""
 PAUSE_SECONDS: Final = 0.25
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
 DAMAGED_ORIGINAL: Final = "the damaged original {} may still have removed records: delete it if no records are missing"
@@ -124,7 +125,7 @@ class Purge:
         """Move the live batches out of the segments before `end` that have removed records, the emptiest first."""
         engine = self._engine
         changed_logs.update(engine)
-        parts = [part for part in parts_of(engine.journal, engine.positions()) if part.header.number < end]
+        parts = [part for part in current_parts(engine.positions, engine.journal) if part.header.number < end]
         chosen: dict[int, int] = {}
         for done, part in enumerate(parts):
             progress(done, 2 * len(parts))
@@ -163,6 +164,8 @@ class Purge:
         engine, place = self._engine, self._engine.current_location()
         self.freed += self._free()
         while (dead := segment_space.usage_before(engine, end).dead()) and not deadline.passed():
+            if engine.space.room(Priority.APPEND) < segment.FIRST_SIZE:  # an append may be waiting for CLEANER
+                break
             clock.sleep(PAUSE_SECONDS)
             self.freed += self._free()
         if needed := upload_state.retained(place, engine.journal.store_id, dict.fromkeys(dead, 0)):
@@ -170,8 +173,12 @@ class Purge:
                 f"a continuous backup still needs segments {sorted(needed)}: purge again once it has uploaded them. "
                 "If it is no longer used, delete the store's index-upload file"
             )
-        if dead - needed:
-            self.problems.append(f"another process has segments {sorted(dead - needed)} mapped: purge again later")
+        if read := engine.locks.retained(dead):
+            self.problems.append(
+                f"a backup, a check or a replica is still reading segments {sorted(read)}: purge again when it is done"
+            )
+        if mapped := dead - needed - read:
+            self.problems.append(f"another process has segments {sorted(mapped)} mapped: purge again later")
         engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
         remove_staging(place)
         for path in place.unfinished_copies(is_replica=bool(engine.replica.id)):
@@ -186,7 +193,7 @@ class Purge:
     def _erase_leftovers(self) -> None:
         """Zero the rest of each finished segment, and remove those that the index does not know. Under SPARE."""
         engine = self._engine
-        *parts, last = parts_of(engine.journal, engine.positions())
+        *parts, last = current_parts(engine.positions, engine.journal)
         known = {index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)}
         sizes = {one.number: one.size for one in engine.journal.segments.extents() if one.number < last.header.number}
         if pinned := engine.journal.remove(sizes.keys() - known):

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
 from kafkalite.log import Outage
+from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine
@@ -70,9 +71,9 @@ class CleanerScheduler:
         engine.allocator.on_full = self._make_room
         self._start_timer()
 
-    def _make_room(self, is_thorough: bool, needed: int, timeout: float) -> None:
+    def _make_room(self, effort: Effort, needed: int, timeout: float) -> None:
         if engine := self._engine():
-            self.cleaner(engine).make_room(is_thorough, needed, timeout)
+            self.cleaner(engine).make_room(effort, needed, timeout)
 
     def _clean_for_space(self) -> None:
         if engine := self._engine():

@@ -4,7 +4,7 @@
     2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
                    segments with the least live data to the journal's end (`storage.commit.Relocation`)
     3  internal    rewrites the last records of an internal log, if only they keep segments in use
-    4  free        frees the segments without a live batch, unless a continuous backup needs them (`upload_state`)
+    4  free        frees the segments without a live batch, unless a copy needs them (`storage.copy.retained`)
 
 Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
 `published`. First it writes a link durably into the header of the next segment that stays, which leads past them
@@ -41,10 +41,11 @@ from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, merging, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.commit import Copy, Relocation, Rewrite
+from kafkalite.storage.copy.retained import freeing
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow
-from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
@@ -87,6 +88,8 @@ class FreedSpace(NamedTuple):
     freed: int = 0
     blocked: int = 0
     """A map prevents freeing it at present."""
+    can_evict: bool = False
+    """Whether more could be freed, but a copy retains it."""
 
 
 # Decisions
@@ -136,14 +139,14 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
 # Segments
 
 
-def squeeze_segments(engine: Engine) -> FreedSpace:
+def squeeze_segments(engine: Engine, *, evicts: bool = False) -> FreedSpace:
     """Like `free_segments`, when space is short, and again as long as that gains space."""
     with contextlib.suppress(StoreFullError):
         _end_segment(engine)
     freed = 0
     while True:
         room = engine.space.room(Priority.FREEING)
-        space = free_segments(engine, is_short=True)
+        space = free_segments(engine, is_short=True, evicts=evicts)
         freed += space.freed
         if not space.freed or engine.space.room(Priority.FREEING) <= room:
             break
@@ -152,7 +155,7 @@ def squeeze_segments(engine: Engine) -> FreedSpace:
             most = sum(record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
             with contextlib.suppress(StoreFullError, CorruptRecordError):
                 while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
-                    freed += free_segments(engine, is_short=True).freed
+                    freed += (space := free_segments(engine, is_short=True, evicts=evicts)).freed
     return space._replace(freed=freed)
 
 
@@ -198,9 +201,9 @@ def _end_segment(engine: Engine) -> None:
         engine.commit(Rewrite(_Chunk(engine.journal, CATALOG_LOG, index.CATALOG, b"").decide, rolls=True))
 
 
-def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
+def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = False) -> FreedSpace:
     """Delete the rows of removed batches, and free the segments without live batches, after moving live batches out of
-    others. If space `is_short`, a smaller gain is worth moving them, and a continuous backup keeps nothing.
+    others. If space `is_short`, a smaller gain is worth moving them. If it `evicts`, nothing is retained.
     """
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
@@ -211,11 +214,13 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     with engine.reading, engine.snapshot() as transaction:
         if not is_short and index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
             return FreedSpace()
-    usage, is_complete = usage_before(engine, end), True
+    usage, is_complete, postponed = usage_before(engine, end), True, set[int]()
     if not engine.is_following:
         ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
         moving = worth_moving(usage.sizes, usage.live, ratio, engine.space.segment_limit() if is_short else None)
-        if moving:
+        if not evicts:
+            postponed = engine.locks.retained(moving)  # moving their batches would only take more space
+        if moving := moving - postponed:
             is_complete = relocate(engine, {number: usage.live[number] for number in moving})
             usage = usage_before(engine, end)
         states = {log_id: _state_size(engine, log_id) for log_id in usage.internal}
@@ -230,18 +235,17 @@ def free_segments(engine: Engine, *, is_short: bool = False) -> FreedSpace:
     retained, space = set[int](), FreedSpace()
     if dead:
         sizes = {number: usage.sizes[number] for number in dead}
-        retained = upload_state.retained(
-            engine.current_location(), engine.journal.store_id, sizes, has_room=not is_short
-        )
-    if dead := dead - retained:
         engine.flush()  # makes the copies durable
-        space = _free(engine, {number: usage.sizes[number] for number in sorted(dead)}, retained)
+        with freeing(engine.current_location(), engine.journal.store_id, sizes, evicts=evicts) as retained:
+            if dead := dead - retained:
+                space = _free(engine, {number: sizes[number] for number in sorted(dead)}, retained)
 
     def settle(transaction: lmdb.Transaction) -> None:
         if index.next_log(transaction, ledger.CHANGED, 0) is None:  # else the usage may be outdated already
             transaction.put(ledger.SETTLED, _state(engine, transaction, end))
 
-    if is_complete and not retained and not space.blocked:
+    space = space._replace(can_evict=bool(retained or postponed))
+    if is_complete and not space.can_evict and not space.blocked:
         with contextlib.suppress(StoreFullError):
             engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, settle)
     return space

@@ -3,7 +3,7 @@
 The moment is one snapshot of the index. Everything published before the call lies before its tail. The journal up to
 the tail consists of complete commits and is never overwritten; later appends come after it. So writers need not wait:
 
-    1  LMDB copies and compacts the index of that snapshot; readers in this process wait, others do not
+    1  LMDB copies and compacts the index of that snapshot
     2  the kernel copies the segments, each up to its end; after the tail come zeros again
     3  frames that the source had not flushed yet are verified one by one: if a flush fails meanwhile, the page cache
        may drop them
@@ -21,13 +21,14 @@ still detects a stale index next to a restored file. It names journal and index 
 trusted only if it ends at the seal's tail *and* chain, and the chain covers all history. Later segments of the source,
 mixed into a restored directory, come after the seal and do not count.
 
-The copy is not checked further: use `check` on the backup. Segments are opened one after another. So that the cleaner
-removes none meanwhile, the backup shares CLEANER from before its snapshot to the end of step 2.
+The copy is not checked further: use `check` on the backup. The cleaner continues meanwhile, but keeps the segments
+that are still to be copied (`retained`).
 """
 
 import contextlib
 import os
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -41,22 +42,20 @@ from kafkalite.errors import (
     StoreBusyError,
     StoreExistsError,
     StoreFailedError,
-    StoreFullError,
 )
 from kafkalite.model import Progress
-from kafkalite.storage import recovery
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy, restarting
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.journal.segment import Header, JournalEnd
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
-from kafkalite.system.locks import CleanerLock
 
 CHUNK_BYTES: Final = 16 << 20
 """Maximum bytes copied between two calls of the progress callback."""
@@ -78,30 +77,27 @@ class BackupReport(NamedTuple):
     bytes: int
 
 
-class SegmentToCopy(NamedTuple):
-    """A segment to copy: its header, and the byte at which its frames end."""
-
-    header: Header
-    end: int
-
-
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:
     """Copy an open store to `target`, which must not exist; see the module.
 
-    Raises `StoreExistsError`, `StoreBusyError` when another backup to that target is running, `StoreFullError`,
-    `StorePermissionError`, `CorruptRecordError`, `StoreFailedError`, `ConfigError`, `ClosedError`.
+    Raises `StoreExistsError`, `StoreBusyError` when another backup to that target is running or after repeated
+    evictions, `StoreFullError`, `StorePermissionError`, `CorruptRecordError`, `StoreFailedError`, `ConfigError`,
+    `ClosedError`.
     """
-    place = _place_of(target)
+    return restarting(partial(_attempt, engine, _place_of(target), progress or _ignore_progress))
+
+
+def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:
     with _errors_named(place):
         _refuse_existing(place)
         disk.make_directory(place.path.parent)
         engine.check_open()
         access = engine.current_location().access()
         with staging_for(place, access) as staging:
-            with CleanerLock(engine.current_location().file, shared=True, timeout=DEFAULT_TIMEOUT):
-                positions = _copy_index(engine, staging)
+            with RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained:
+                positions = copy_index(engine.index, staging.index)
                 now = superblock_of(engine)
-                report = _copy_journal(engine, staging, now.store_id, positions, progress or _ignore_progress)
+                report = _copy_journal(engine, retained, staging, positions, progress)
             _seal(staging, now, positions)
             permissions.apply_access(staging.directory, access)
             rename_into_place(staging, place)
@@ -247,23 +243,13 @@ def rename_into_place(staging: Place, place: Place) -> None:
 # The index and the superblock
 
 
-def _copy_index(engine: Engine, staging: Place) -> Positions:
+def copy_index(environment: Index, target: Path) -> Positions:
     """Copy the index as of one moment; return the journal's positions at that moment."""
-    fd = disk.open_file(staging.index, write=True, create=True)
+    fd = disk.open_file(target, write=True, create=True)
     try:
-        with engine.reading, engine.snapshot() as transaction:
-            positions = engine.index.visible_positions(transaction)
-            disk.step("copy index")
-            engine.index.env.copyfd(fd, compact=True, txn=transaction)
-    except lmdb.Error as error:
-        if isinstance(error, lmdb.DiskError) or disk.free_bytes(staging.directory) < CHUNK_BYTES:
-            raise StoreFullError(
-                f"cannot write the backup's index: the disk of {staging.directory} is full: free space, then try again"
-            ) from error
-        raise StoreFailedError(f"cannot copy the index {engine.index.path}: {error}") from error
+        return environment.copy(fd, target)
     finally:
         disk.close(fd)
-    return positions
 
 
 def superblock_of(engine: Engine) -> Superblock:
@@ -315,30 +301,22 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
 
 
 def _copy_journal(
-    engine: Engine, staging: Place, store_id: bytes, positions: Positions, progress: Progress
+    engine: Engine, retained: RetainedJournal, staging: Place, positions: Positions, progress: Progress
 ) -> BackupReport:
     """Copy the segments up to the tail, and flush them."""
-    parts = parts_of(engine.journal, positions)
+    parts = retained.snapshot(positions.tail)
     total = sum(part.end for part in parts)
     copier = _Copier(engine.journal, progress, total)
     is_filled = engine.settings()["durability"] != "none"
     for part, (path, at) in zip(parts, _layout(staging, parts), strict=True):
         copier.segment(part, path, at, ends_journal=part is parts[-1], is_filled=is_filled)
-    if positions.durable < positions.tail and not _is_whole(staging, store_id, positions):
+        retained.release_oldest()
+    if positions.durable < positions.tail and not _is_whole(staging, engine.journal.store_id, positions):
         raise StoreFailedError(
             f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
             "it again, which recovers it, then make the backup"
         )
     return BackupReport(staging.path, len(parts), total)
-
-
-def parts_of(source: Journal, positions: Positions) -> list[SegmentToCopy]:
-    """Return the journal's segments, oldest first. Anything after a part's end was truncated by a recovery, or was
-    appended later.
-    """
-    headers = recovery.whole_path(source, positions.tail).headers
-    ends = [*(header.previous.position for header in headers[1:]), positions.tail]
-    return [SegmentToCopy(header, segment.byte_of(end)) for header, end in zip(headers, ends, strict=True)]
 
 
 def _layout(place: Place, parts: Sequence[SegmentToCopy]) -> Iterator[tuple[Path, int]]:
@@ -374,6 +352,8 @@ class _Copier:
                 disk.truncate(fd, at + size)
             elif part.end < size:
                 (disk.fill_with_zeros if is_filled else disk.reserve)(fd, at + part.end, at + size)
+            # The source's header may have gained a link since the snapshot.
+            disk.write(fd, [part.header.encode(), part.header.encode_link()], at, segment.HEADER_SIZE)
             disk.flush(fd)
         finally:
             disk.close(fd)

@@ -65,6 +65,7 @@ from kafkalite.log import log
 from kafkalite.model import Progress
 from kafkalite.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
+from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published, segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
@@ -192,7 +193,7 @@ def _make_room(engine: Engine, topic: TopicState) -> None:
         return size - engine.space.room(Priority.COPYING) - segment_space.unused_bytes(engine)
 
     if (size := missing()) > 0:
-        cleaner_of(engine).make_room(True, size, DEFAULT_TIMEOUT)
+        cleaner_of(engine).make_room(Effort.THOROUGH, size, DEFAULT_TIMEOUT)
         if (size := missing()) > 0:
             raise StoreFullError(
                 f"a copy of topic {topic.name!r} needs about {size} more bytes than the store has room for: free "

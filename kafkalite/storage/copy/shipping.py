@@ -17,6 +17,7 @@ from kafkalite.model import Progress
 from kafkalite.storage import opening, recovery
 from kafkalite.storage.cleaner.segment_space import free_segments
 from kafkalite.storage.copy import backup
+from kafkalite.storage.copy.retained import RetainedJournal
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import segment, superblock
@@ -59,9 +60,9 @@ def used_bytes(engine: Engine) -> int:
         return sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS))
 
 
-def all_spans(journal: Journal, end: JournalEnd) -> list[JournalSpan]:
-    """Return the whole journal, under CLEANER."""
-    return _spans_of(recovery.whole_path(journal, end.position).headers, end)
+def all_spans(retained: RetainedJournal, end: JournalEnd) -> list[JournalSpan]:
+    """Return the whole journal."""
+    return _spans_of([part.header for part in retained.snapshot(end.position, keeps_later=True)], end)
 
 
 def _spans_of(headers: Sequence[segment.Header], end: JournalEnd) -> list[JournalSpan]:

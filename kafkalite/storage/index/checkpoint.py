@@ -23,7 +23,7 @@ must not happen during an open transaction, so they also acquire `Index.copying`
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -37,7 +37,7 @@ from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import disk
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import checkpoint_lock
 
 MIN_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
@@ -107,22 +107,22 @@ def take(
     """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position, and
     `room` provides the disk space. Return the argument for `set_covered`.
 
-    Do not call this in the main thread: see `Index.copy`. Raises `StoreBusyError` when another process makes one, or
-    cleans.
+    Raises `StoreBusyError` when another process makes one, and `FileNotFoundError` after a `remove` meanwhile.
     """
     unfinished = place.run / place.checkpoint.name
-    with CleanerLock(place.file, shared=False, timeout=0), room():
-        fd = disk.open_file(unfinished, write=True, create=place.access())
+    with checkpoint_lock(place.file):
+        fd = disk.open_file(unfinished, write=True, create=place.access())  # first, so that `remove` cancels any claim
         try:
             disk.truncate(fd, 0)
-            positions = environment.copy(fd)
-            flush(tail := positions.tail)
-            size, digest = disk.file_size(fd), 0
-            for at in range(0, size, _CHUNK):
-                digest = hash64(disk.read(fd, _CHUNK, at), digest)
-            disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
-            disk.flush(fd)
-            disk.rename(unfinished, place.checkpoint)
+            with room():
+                positions = environment.copy(fd, unfinished)
+                flush(tail := positions.tail)
+                size, digest = disk.file_size(fd), 0
+                for at in range(0, size, _CHUNK):
+                    digest = hash64(disk.read(fd, _CHUNK, at), digest)
+                disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
+                disk.flush(fd)
+                disk.rename(unfinished, place.checkpoint)
             disk.flush_directory(place.directory)
         except BaseException:
             disk.unlink(unfinished)
@@ -133,10 +133,13 @@ def take(
 
 
 def remove(place: Place) -> None:
-    """Free the space of the checkpoint, and of one that a killed process has left. Under CLEANER."""
-    for path in (place.checkpoint, place.run / place.checkpoint.name):
-        if path.exists():
-            disk.unlink(path)
+    """Free the space of the checkpoint, and of an unfinished one. If that is still being taken, it fails."""
+    with suppress(FileNotFoundError):
+        file = disk.OpenFile(disk.open_file(unfinished := place.run / place.checkpoint.name, write=True))
+        disk.unlink(unfinished)
+        disk.truncate(file.fd, 0)  # its writer's descriptor would keep the space
+    if place.checkpoint.exists():
+        disk.unlink(place.checkpoint)
 
 
 def restore(place: Place) -> bool:

@@ -64,6 +64,7 @@ from kafkalite.log import log
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 12
@@ -199,6 +200,7 @@ class Index:
         lifecycle.register_lock(self.reading)
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
+        lifecycle.register_lock(self.copying)
         try:
             self.map = IndexMap(path, read_only=read_only, create=create)
         except lmdb.Error as error:
@@ -259,6 +261,9 @@ class Index:
             if is_write and is_disk_full and self.on_disk_full():
                 return
             raise ours from error
+        if isinstance(error, lmdb.MapFullError) and not is_free_within(self.copying, 0):
+            is_free_within(self.copying, None)  # the pages that the copy has kept are free again, and may be enough
+            return
         with self.reading, self.copying:  # no read transaction of this process may be open
             if self.is_closed:
                 raise self._closed()
@@ -343,26 +348,26 @@ class Index:
         is_known = flushed.end <= positions.durable and flushed.count == positions.flushes
         return positions if is_known else positions.after(flushed)
 
-    def copy(self, fd: int) -> Positions:
-        """Copy the index as of now to an empty file, while others read and append; return the journal's positions.
-
-        Do not call this in the main thread: a signal handler could interrupt it between two of its locks.
-        """
-        self.reading.acquire()
-        try:
-            transaction = self.snapshot()
-            self.copying.acquire()
-        finally:
-            self.reading.release()
-        try:
-            disk.step("copy index")
-            self.env.copyfd(fd, compact=True, txn=transaction)
-            return read_positions(transaction)
-        except lmdb.Error as error:
-            raise self.translated(error) from error
-        finally:
-            transaction.abort()
-            self.copying.release()
+    def copy(self, fd: int, target: Path) -> Positions:
+        """Copy the index as of now to an empty file, while others read and append; return the journal's positions."""
+        while True:
+            try:
+                with self.copying:
+                    if self.is_closed:
+                        raise self._closed()
+                    with self.begin() as transaction:
+                        positions = self.visible_positions(transaction)
+                        disk.step("copy index")
+                        self.env.copyfd(fd, compact=True, txn=transaction)
+                        return positions
+            except lmdb.MapResizedError as error:
+                self.enlarge_or_raise(error, is_write=False)
+            except lmdb.Error as error:
+                if isinstance(error, lmdb.DiskError) or disk.free_bytes(target.parent) < 16 << 20:
+                    raise StoreFullError(
+                        f"cannot copy the index: the disk of {target.parent} is full: free space, then try again"
+                    ) from error
+                raise StoreFailedError(self.map.failure or f"cannot copy the index {self.path}: {error}") from error
 
     def write(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """Return `change(transaction, *args)`, once its write transaction is committed. Under WRITE.

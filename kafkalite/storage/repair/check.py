@@ -4,10 +4,8 @@ It verifies invariants 1 to 3 of docs/reading-the-source.md. It reads the journa
 again into a temporary index, and compares both row by row. Offsets without a batch must be known as lost: a repair
 leaves the fact `["lost", log]` in log 0.
 
-Other processes may continue; only the cleaner waits. What lies before the tail never changes, so the check reads the
-journal without holding a transaction of the index. Then it reads what was appended meanwhile, until little is left. It
-reads that last part and compares the small tables in one short snapshot. The batches only grow, so it compares them a
-few thousand in a snapshot, and skips new ones. It compares the keys of topics with a key index in the same way.
+Other processes continue, and so does the cleaner. The check compares a temporary copy of the index, because a long
+snapshot would make the store's index grow, and retains the segments of that moment (`storage.copy.retained`).
 
 `check_journal` does the same for a closed store, without its index, as a rebuild would read it.
 """
@@ -19,6 +17,7 @@ import tempfile
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import groupby, islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,12 +30,14 @@ from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.model import Progress
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner import timestamps
+from kafkalite.storage.copy.backup import copy_index
+from kafkalite.storage.copy.retained import RetainedJournal, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import segment
-from kafkalite.storage.journal.frame import BATCH, END, Frame
+from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
@@ -46,15 +47,10 @@ from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
 from kafkalite.storage.repair.salvage import Lost, Owners, Salvage
 from kafkalite.system import disk
-from kafkalite.system.locks import CleanerLock
 
 MAX_PROBLEMS: Final = 100
-MAX_ROUNDS: Final = 20
-CATCH_UP_BYTES: Final = 1 << 20
-ROWS_PER_SNAPSHOT: Final = 4096
 PROGRESS_BYTES: Final = 1 << 20
 PROBE_TIMEOUT: Final = 3600.0
-CLEANER_TIMEOUT: Final = 60.0
 TABLE_NAMES: Final = {
     index.BATCHES: "batches",
     index.LOGS: "logs",
@@ -66,8 +62,6 @@ TABLE_NAMES: Final = {
     index.KEYS: "keys",
     index.SECONDARY: "secondary",
 }
-LARGE_TABLES: Final = (index.BATCHES, index.KEYS)
-SMALL_TABLES: Final = tuple(table for table in TABLE_NAMES if table not in LARGE_TABLES)
 
 Row = tuple[bytes, bytes]
 
@@ -124,21 +118,41 @@ def check_open_store(engine: Engine, progress: Progress | None = None) -> Report
     return check(engine.index, engine.journal, engine.current_location(), progress)
 
 
-def check(environment: Index, journal: Journal, place: Place | None = None, progress: Progress | None = None) -> Report:
-    """Check an open store, while other processes append. With `place`, also check the files around the journal."""
-    report = Report()
-    with contextlib.ExitStack() as stack:
-        if place is not None:
-            stack.enter_context(CleanerLock(place.file, shared=True, timeout=CLEANER_TIMEOUT))
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-"))
-        derived = Index(Path(directory) / "index", create=True)
-        try:
-            _Comparison(environment, journal, derived, report, progress).run(place)
-        finally:
-            derived.close()
-    if place is not None:
-        _check_files(place, journal, report)
+def check(environment: Index, journal: Journal, place: Place, progress: Progress | None = None) -> Report:
+    """Check an open store and the files around its journal, while other processes append and clean."""
+    report = restarting(partial(_check_snapshot, environment, journal, place, progress))
+    _check_files(place, journal, report)
     return report
+
+
+def _check_snapshot(environment: Index, journal: Journal, place: Place, progress: Progress | None) -> Report:
+    """Check the store as of now. If the journal is damaged, locate the damage. Raises `EvictedError`."""
+    report, positions, retained = Report(), environment.positions(), None
+    with contextlib.ExitStack() as stack:
+        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-")), "index")
+        try:
+            retained = stack.enter_context(RetainedJournal(environment.positions, journal, place))
+            positions = copy_index(environment, path)
+            headers = [part.header for part in retained.snapshot(positions.tail)]
+            with contextlib.closing(Index(path, read_only=True)) as copy, _temporary_index() as derived:
+                _Comparison(copy, journal, derived, report, progress).run(SegmentPath(headers, ()))
+        except CorruptRecordError as error:
+            if retained:
+                retained.verify()
+            report.problems.append(str(error))
+            _locate(place, JournalEnd(positions.tail, positions.chain), report)
+        if retained and not report.ok:  # otherwise, whatever was evicted had been read before
+            retained.verify()
+    return report
+
+
+@contextlib.contextmanager
+def _temporary_index() -> Iterator[Index]:
+    with (
+        tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory,
+        contextlib.closing(Index(Path(directory) / "index", create=True)) as derived,
+    ):
+        yield derived
 
 
 def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> Report:
@@ -151,14 +165,10 @@ def check_journal(place: Place, found: Superblock, progress: Progress | None = N
     try:
         sealed_at = JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
         path = recovery.find_path(journal, found.era_segment, sealed_at)
-        with tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory:
-            derived = Index(Path(directory) / "index", create=True)
-            try:
-                reading = _Reading(journal, derived, report, progress)
-                reading.read(path, sealed_at)
-                reading.finish()
-            finally:
-                derived.close()
+        with _temporary_index() as derived:
+            reading = _Reading(journal, derived, report, progress)
+            reading.read(path, sealed_at)
+            reading.finish()
     finally:
         journal.close()
     return report
@@ -193,7 +203,7 @@ def probe() -> None:
         sys.exit(f"problem: {why}")
     journal = Journal(place.segments(found.store_id), found.store_id)
     environment = Index(place.index, read_only=True)
-    problems = check(environment, journal).problems
+    problems = _check_snapshot(environment, journal, place, None).problems
     sys.stdout.writelines(f"problem: {' '.join(line.split())}\n" for line in problems)
     sys.exit(1 if problems else 0)
 
@@ -224,7 +234,6 @@ class _Reading:
         self._unreadable: list[_UnreadableBatch] = []
         self._empty: list[tuple[int, int, int]] = []
         self._done = self._reported = self._total = 0
-        self.end = JournalEnd(0, 0)
 
     @property
     def ends(self) -> Mapping[int, int]:
@@ -240,29 +249,7 @@ class _Reading:
             self._add(found)
         self.headers += [header for header, _ in scan.entered]
         self._report.segments = len(self.headers)
-        self.end = scan.end
         self._report_progress(self._total)
-
-    def read_appended(self, end: JournalEnd) -> None:
-        """Read what was appended since; raises `CorruptRecordError`."""
-        while self.end != end:
-            before = self.end
-            for found in self._journal.frames(*self.end):
-                self.end = JournalEnd(found.end, found.chain)
-                if found.kind == BATCH:
-                    self._add(found)
-                if found.kind == END:
-                    header = self._journal.header(segment.number_of(self.end.position) + 1)
-                    if (header.predecessor, header.predecessor_chain) != self.end:
-                        raise CorruptRecordError(f"segment {header.number} does not follow {self.end.position:#x}")
-                    self.headers.append(header)
-                    self._report.segments += 1
-                    self.end = JournalEnd(header.start, header.checksum)
-                    break
-                if self.end == end:
-                    break
-            if self.end == before:
-                raise CorruptRecordError(f"the journal can be followed only to {before.position:#x}")
 
     def _add(self, found: Frame) -> None:
         report = self._report
@@ -337,7 +324,7 @@ def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
 
 
 class _Comparison:
-    """Compares an index in use with the one derived from the journal."""
+    """Compares an index that does not change with the one derived from the journal."""
 
     def __init__(
         self, environment: Index, journal: Journal, derived: Index, report: Report, progress: Progress | None
@@ -348,48 +335,28 @@ class _Comparison:
         self._report = report
         self._reading = _Reading(journal, derived, report, progress)
 
-    def run(self, place: Place | None) -> None:
-        """Compare everything. If the journal is damaged, locate the damage instead."""
-        end = JournalEnd(0, 0)
-        try:
-            with self._environment.reading, self._environment.snapshot() as transaction:
-                positions = index.read_positions(transaction)
-            _check_order(positions, self._report)
-            end = JournalEnd(positions.tail, positions.chain)
-            self._reading.read(recovery.whole_path(self._journal, positions.tail), end)
-            end = self._catch_up()
-        except CorruptRecordError as error:
-            self._report.problems.append(str(error))
-            if place is not None:
-                _locate(place, end, self._report)
-            return
-        self._compare(index.BATCHES, self._batches(end))
-        self._compare_keys()
-        if self._report.ok:
-            self._check_ledger(end)
+    def run(self, path: SegmentPath) -> None:
+        """Compare everything. Raises `CorruptRecordError` if the journal is damaged."""
+        positions = self._environment.positions()
+        _check_order(positions, self._report)
+        self._reading.read(path, JournalEnd(positions.tail, positions.chain))
+        self._reading.finish()
+        with self._environment.begin() as actual:
+            for table in TABLE_NAMES:
+                rows = index.rows(actual, table)
+                if table == index.KEYS:
+                    self._compare_keys(actual)
+                else:
+                    self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
+            if self._report.ok:
+                self._check_ledger(actual)
 
-    def _check_ledger(self, end: JournalEnd) -> None:
-        """Compare the cleaner's totals with the rows of batches. Appends change neither, and only add marks."""
-        rows = {key: value for table in ledger.TABLES for key, value, _ in self._rows(table)}
-        by_log = groupby(self._batches(end), lambda row: int.from_bytes(row[0][1:5]))
+    def _check_ledger(self, actual: lmdb.Transaction) -> None:
+        """Compare the cleaner's totals with the rows of batches."""
+        rows = {key: value for table in ledger.TABLES for key, value in index.rows(actual, table)}
+        by_log = groupby(index.rows(actual, index.BATCHES), lambda row: int.from_bytes(row[0][1:5]))
         batches = ((log_id, (index.batch_row(*row) for row in some)) for log_id, some in by_log)
         self._report.problems += islice(ledger.problems(batches, rows), MAX_PROBLEMS)
-
-    def _catch_up(self) -> JournalEnd:
-        """Read what was appended meanwhile. When little is left, compare all tables but the batches at that moment."""
-        for number in range(MAX_ROUNDS + 1):
-            with self._environment.reading, self._environment.snapshot() as transaction:
-                positions = index.read_positions(transaction)
-                end = JournalEnd(positions.tail, positions.chain)
-                if number == MAX_ROUNDS or end.position - self._reading.end.position < CATCH_UP_BYTES:
-                    self._reading.read_appended(end)
-                    self._reading.finish()
-                    for table in SMALL_TABLES:
-                        rows = index.rows(transaction, table)
-                        self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
-                    return end
-            self._reading.read_appended(end)
-        raise AssertionError("the last round returns")
 
     def _is_segment(self, row: Row) -> bool:
         """Return whether a segment still exists: a killed cleaner may have left the row of a freed one."""
@@ -397,42 +364,20 @@ class _Comparison:
         following = bisect_right(headers, number, key=lambda header: header.number)
         return not any(header.skips(number) for header in headers[following : following + 1])
 
-    def _batches(self, end: JournalEnd) -> Iterator[Row]:
-        """Yield the rows of batches, without those that were appended since."""
-        for key, value, tail in self._rows(index.BATCHES):
-            position = int.from_bytes(value[:8], "big")
-            if not end.position <= position < tail:
-                yield key, value
-
-    def _histories(self, environment: Index, starts: Mapping[int, int]) -> Iterator[Row]:
-        """Yield each key with all its entries, without those of records that were appended during the check."""
-        for key, _, _ in self._rows(index.KEYS, environment):
+    def _histories(self, transaction: lmdb.Transaction, starts: Mapping[int, int]) -> Iterator[Row]:
+        """Yield each key with all its entries."""
+        for key, _ in index.rows(transaction, index.KEYS):
             log_id = int.from_bytes(key[1:5], "big")
-            with environment.reading, environment.snapshot() as transaction:
-                found = key_index.entries(transaction, key, starts.get(log_id, 0), self._reading.ends.get(log_id, 0))
-            if found:
+            if found := key_index.entries(transaction, key, starts.get(log_id, 0), self._reading.ends.get(log_id, 0)):
                 yield key, found
 
-    def _compare_keys(self) -> None:
+    def _compare_keys(self, transaction: lmdb.Transaction) -> None:
         key_index.derive(self._derived, self._journal, {})
         with self._derived.begin() as derived:
             removed = StaleRows(derived)
-        actual, expected = (self._histories(one, removed.starts) for one in (self._environment, self._derived))
-        differences = _differences("keys", _effective(actual, removed), expected, self._report)
-        self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
-
-    def _rows(self, table: bytes, environment: Index | None = None) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield the rows of a large table, each with the journal's tail at that moment, read in short snapshots."""
-        start, environment = table, environment or self._environment
-        while True:
-            with environment.reading, environment.snapshot() as transaction:
-                tail = index.read_positions(transaction).tail if environment is self._environment else 0
-                rows = list(islice(index.rows(transaction, table, start), ROWS_PER_SNAPSHOT))
-            for key, value in rows:
-                yield key, value, tail
-            if len(rows) < ROWS_PER_SNAPSHOT:
-                return
-            start = rows[-1][0] + b"\0"
+            actual, expected = (self._histories(one, removed.starts) for one in (transaction, derived))
+            differences = _differences("keys", _effective(actual, removed), expected, self._report)
+            self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
 
     def _with_derived_timestamp(self, derived: lmdb.Transaction, key: bytes, value: bytes) -> Row:
         """Return a batch's row for the comparison. After a removal, two indexes may have different valid bounds."""

@@ -135,7 +135,10 @@ def find_segments(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> l
 
 def _files(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
     for file in _segment_files(place):
-        header = segment.decode_header(_read(file, 0, segment.HEADER_SIZE), store_id)
+        try:
+            header = segment.decode_header(_read(file, 0, segment.HEADER_SIZE), store_id)
+        except FileNotFoundError:  # the cleaner has freed it during a check
+            continue
         number, size = int(file.name.partition(".")[0]), disk.path_size(file)
         if header and header.number == number:
             yield FoundSegment(number, file, 0, min(size, header.size), header.size, header)

@@ -164,16 +164,16 @@ def known_path(fd: int) -> str:
 # Locks: open file description byte ranges
 
 
-def _flock(kind: int, byte: int) -> bytes:
-    return _FLOCK.pack(byte, 1, 0, kind, os.SEEK_SET)
+def _flock(kind: int, byte: int, count: int = 1) -> bytes:
+    return _FLOCK.pack(byte, count, 0, kind, os.SEEK_SET)
 
 
-def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
-    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(_F_WRLCK if exclusive else _F_RDLCK, byte))
+def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
+    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(_F_WRLCK if exclusive else _F_RDLCK, byte, count))
 
 
-def unlock_call(fd: int, byte: int) -> Callable[[], object]:
-    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(_F_UNLCK, byte))
+def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
+    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(_F_UNLCK, byte, count))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:

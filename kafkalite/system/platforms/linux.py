@@ -84,17 +84,19 @@ def known_path(fd: int) -> str:
 # Locks: open file description byte ranges (fcntl(2), F_OFD_SETLK)
 
 
-def _flock(kind: int, byte: int) -> bytes:
-    """Return a `struct flock` for one byte."""
-    return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, 1, 0)
+def _flock(kind: int, byte: int, count: int = 1) -> bytes:
+    """Return a `struct flock` for `count` bytes."""
+    return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, count, 0)
 
 
-def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK, byte))
+def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
+    return functools.partial(
+        fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK, byte, count)
+    )
 
 
-def unlock_call(fd: int, byte: int) -> Callable[[], object]:
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte))
+def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
+    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte, count))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:

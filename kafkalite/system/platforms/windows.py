@@ -371,9 +371,9 @@ def grant_all(_path: Path, _access: FileAccess) -> None:
 # Locks. Nothing reads or writes the locked bytes, which Windows would refuse.
 
 
-def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], object]:
+def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
     flags = _FAIL_IMMEDIATELY | (_EXCLUSIVE if exclusive else 0)
-    lock = functools.partial(_lock, _handle(fd), flags, 0, 1, 0, _At(position=byte))
+    lock = functools.partial(_lock, _handle(fd), flags, 0, count, 0, _At(position=byte))
 
     def take() -> None:
         if not lock():
@@ -382,8 +382,8 @@ def lock_call(fd: int, byte: int, *, exclusive: bool = True) -> Callable[[], obj
     return take
 
 
-def unlock_call(fd: int, byte: int) -> Callable[[], object]:
-    return functools.partial(_unlock, _handle(fd), 0, 1, 0, _At(position=byte))
+def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
+    return functools.partial(_unlock, _handle(fd), 0, count, 0, _At(position=byte))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:

@@ -394,13 +394,14 @@ def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path
     assert topic.beginning_offsets() == {0: 57}
 
 
-def test_journal_scan_blocks_the_cleaner(open_store: Open, tmp_path: Path) -> None:
+def test_a_cleaning_excludes_another_one_but_no_copy(open_store: Open, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     store = open_store(path)
-    with CleanerLock(path, shared=True, timeout=0), CleanerLock(path, shared=True, timeout=0):
+    with CleanerLock(path, shared=False, timeout=0):
         with pytest.raises(StoreBusyError, match="cleaner lock"):
             cleaner_of(engine_of(store)).clean(timeout=0)
         assert store.check().ok
+        store.backup(tmp_path / "backup")
     clean(store)
 
 

@@ -150,22 +150,14 @@ def test_concurrent_appends_are_checked(store: kafkalite.Store, monkeypatch: pyt
     assert (report.segments, report.topics, report.logs) == (2, 2, 3)
 
 
-def test_appends_between_two_snapshots_are_left_to_the_next_check(
+def test_appends_during_the_comparison_are_left_to_the_next_check(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(check, "ROWS_PER_SNAPSHOT", 2)
-    read_positions = index.read_positions
-
-    def counted(transaction: Any) -> index.Positions:
-        looks.append(1)
-        return read_positions(transaction)
-
-    looks: list[int] = []
-    monkeypatch.setattr(index, "read_positions", counted)
+    before = store.check().records
     monkeypatch.setattr(check, "_differences", _appending(store, check._differences))
     report = store.check()
     assert report.ok, report
-    assert len(looks) > 4
+    assert report.records == before < store.check().records
 
 
 def _appending(store: kafkalite.Store, differences: Any) -> Any:

@@ -1,0 +1,140 @@
+"""Retained segments: how a copy or a scan reads the journal while the cleaner runs.
+
+A copy shares the locks of the segments that it still needs (`system.locks`), which end with its process. The cleaner
+frees a segment under its exclusive lock, and leaves one that it cannot lock for a later cleaning. A continuous backup
+needs segments even while its process is dead, so it names them in a file (`upload_state`).
+
+If an append finds no room otherwise, the cleaner *evicts*: it frees retained segments too. It takes a segment off the
+journal's path before it changes any of its bytes. So what a copy has read is valid if the segment is on the path
+afterward (`RetainedJournal.verify`). Otherwise the copy restarts.
+
+Freeing a segment writes a link into the next header. A copy has the freed segment and needs it, so it takes all headers
+from its snapshot, and only the frames from the files.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Self, TypeVar
+
+from kafkalite.errors import CorruptRecordError, StoreBusyError
+from kafkalite.log import log
+from kafkalite.storage import recovery
+from kafkalite.storage.index.index import Positions
+from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal.journal import Journal
+from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.segment import Header
+from kafkalite.system.locks import SegmentLocks
+
+MAX_ATTEMPTS: Final = 3
+
+T = TypeVar("T")
+
+
+class EvictedError(StoreBusyError):
+    """The cleaner has freed a retained segment."""
+
+
+class SegmentToCopy(NamedTuple):
+    """A segment to copy: its header, and the byte at which its frames end."""
+
+    header: Header
+    end: int
+
+
+def parts_up_to(headers: Sequence[Header], tail: int) -> list[SegmentToCopy]:
+    """Return the segments of a path. Anything after a part's end was truncated by a recovery, or was appended later."""
+    ends = [*(header.previous.position for header in headers[1:]), tail]
+    return [SegmentToCopy(header, segment.byte_of(end)) for header, end in zip(headers, ends, strict=True)]
+
+
+def current_parts(positions: Callable[[], Positions], journal: Journal) -> list[SegmentToCopy]:
+    """Return the journal's segments, oldest first, while the cleaner may run. Raises `CorruptRecordError`."""
+    while True:
+        changes, tail = journal.segments.changes[0], positions().tail
+        try:
+            return parts_up_to(recovery.whole_path(journal, tail).headers, tail)
+        except CorruptRecordError:
+            if changes == journal.segments.changes[0]:
+                raise
+
+
+class RetainedJournal:
+    """Retains all segments for a `with` block, in which the caller chooses a tail and then calls `snapshot`.
+
+    A failure to read becomes an `EvictedError` if an eviction explains it.
+    """
+
+    def __init__(self, positions: Callable[[], Positions], journal: Journal, place: Place) -> None:
+        self._positions = positions
+        self._journal = journal
+        self._place = place
+        self._locks = SegmentLocks(place.file)
+        self._verified_changes = -1
+
+    def __enter__(self) -> Self:
+        try:
+            self._locks.retain(0)
+            self._needed = self._headers()
+        except BaseException:
+            self._locks.close()
+            raise
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        with contextlib.closing(self._locks):
+            if isinstance(error, (CorruptRecordError, FileNotFoundError)):
+                self.verify()
+
+    def _headers(self) -> list[Header]:
+        return [part.header for part in current_parts(self._positions, self._journal)]
+
+    def snapshot(self, tail: int, *, keeps_later: bool = False) -> list[SegmentToCopy]:
+        """Return the segments up to a tail read in this block. Release later ones, unless it `keeps_later`."""
+        headers, count, last = self._headers(), len(self._needed), segment.number_of(tail)
+        if headers[:count] != self._needed or any(header.link for header in headers[count:]):
+            raise self._evicted()
+        self._needed = [header for header in headers if header.number <= last]
+        if not keeps_later:
+            self._locks.retain(0, last + 1)
+        return parts_up_to(self._needed, tail)
+
+    def verify(self) -> None:
+        """Raise `EvictedError` unless all segments that are still needed have been intact until now."""
+        changes = self._journal.segments.changes[0]
+        if changes != self._verified_changes:
+            if {header.number for header in self._needed} - {header.number for header in self._headers()}:
+                raise self._evicted()
+            self._verified_changes = changes
+
+    def release_oldest(self) -> None:
+        """Call `verify` after the oldest retained segment was read, and let the cleaner free that one."""
+        self.verify()
+        del self._needed[0]
+        if self._needed:
+            self._locks.retain(self._needed[0].number, self._needed[-1].number + 1)
+
+    def _evicted(self) -> EvictedError:
+        return EvictedError(
+            f"{self._place.path} ran out of space while it was being copied or checked, so appends took the space of "
+            "segments that were still to be read. The store is not damaged by that: raise max_store_bytes or free "
+            "disk space, or try again when less is written"
+        )
+
+
+def restarting(attempt: Callable[[], T]) -> T:
+    """Return the result of a copy or a scan, which restarts after an eviction, up to `MAX_ATTEMPTS` times in all."""
+    for _ in range(MAX_ATTEMPTS - 1):
+        try:
+            return attempt()
+        except EvictedError:
+            log().info("a backup or check restarts, because appends needed the space of its segments")
+    return attempt()
+
+
+@contextlib.contextmanager
+def freeing(place: Place, store_id: bytes, dead: Mapping[int, int], *, evicts: bool) -> Iterator[set[int]]:
+    """Provide the dead segments that must stay. No copy can begin to retain the others during the block."""
+    with contextlib.closing(SegmentLocks(place.file)) as locks:
+        shared = locks.exclude(dead)  # first: an uploader has the locks until it has written its file
+        yield upload_state.retained(place, store_id, dead, has_room=not evicts) | (set() if evicts else shared)
