@@ -45,6 +45,7 @@ from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
+from tests.kit import lock_order
 from tests.kit.ledger import Reporter
 from tests.kit.moving_batches import MovingBatches
 
@@ -150,6 +151,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # as in a background job; child processes would inherit it
         signal.signal(signal.SIGINT, signal.default_int_handler)
     isolate_from_the_shell()
+    lock_order.install()
     is_full = config.getoption("full")
     os.environ.setdefault(SEED_VARIABLE, str(random.randrange(2**32) if is_full else 0))
     hypothesis.settings.load_profile("full" if is_full else "sample")
@@ -292,6 +294,13 @@ def _no_hook_is_left() -> Iterator[None]:
     yield
     assert disk.on_step is None
     assert disk.on_read_step is None
+
+
+@pytest.fixture(autouse=True)
+def _locks_are_acquired_in_order() -> Iterator[None]:
+    yield
+    found = lock_order.take_violations()
+    assert not found, found[0]
 
 
 @pytest.fixture(autouse=True)
