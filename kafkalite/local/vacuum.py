@@ -12,13 +12,14 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
 
     This does what `store.compact(purge=True)` does, including retention and compaction, and then rebuilds the index. A
     single file is also replaced by a shorter one, if possible. A continuous backup may need a new snapshot afterward.
+    While it runs, its copies may take more space than `max_store_bytes`.
 
     Args:
         path: The store's file or directory.
         progress: Called in this thread as `progress(done, total)` while a single file is copied, counted in bytes.
 
     Returns:
-        The store's length before and after.
+        The store's length before and after, and the damaged originals that it has left alone.
 
     Raises:
         StoreBusyError: A process has the store open.
@@ -26,7 +27,7 @@ def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) ->
         NotAStoreError: `path` is not a kafkalite store.
         NotLeaderError: The store is a replica.
         CorruptRecordError: The store is damaged. It is left unchanged.
-        StoreFailedError: Removed records are left, for example in the damaged original that a repair has kept.
+        StoreFailedError: Removed records are left, for example in a batch whose codec is not installed.
         StoreFullError: There is not enough space for the copies.
         StorePermissionError: This user may not write to the store.
     """

@@ -13,6 +13,7 @@ at the same time. So each lock also has a lock between threads, `threads`, which
        5  WRITE     the thread that appends, or otherwise writes the index
        6  SERVER    the process that serves the store
        8  CHECKPOINT  the thread that takes a checkpoint; no one waits for it
+      10  INDEXING  the thread that builds a key index
     2^32  segments  one byte for each segment: shared by the copies that need it, exclusively while it is freed
     2^60  members   one byte for each member of a group, for its lifetime (`member_file`)
 
@@ -20,21 +21,21 @@ POSIX locks and LMDB's lock file are not enough: a process loses a POSIX lock wh
 and other programs can delete LMDB's lock file. A forked child shares the open file description, so it must never
 unlock: that would release the parent's lock.
 
-Locks are acquired in the order RECOVER, OPEN, CHECKPOINT, CLEANER, segments, SERVER, members, FLUSH, SPARE, WRITE, and
-released in any order. The tests check that (`tests/kit/lock_order.py`). Within a process, a producer's commit lock and
-the registry of engines come before FLUSH. WRITE precedes every LMDB write transaction, because LMDB's own mutex has no
-timeout. `Index.reading` is innermost, except for the lock under which the index is mapped (`index_map`).
+Locks are acquired in the order INDEXING, RECOVER, OPEN, CHECKPOINT, CLEANER, segments, SERVER, members, FLUSH, SPARE,
+WRITE, and released in any order. The tests check that (`tests/kit/lock_order.py`). Within a process, a producer's
+commit lock and the registry of engines come before FLUSH. WRITE precedes every LMDB write transaction, because LMDB's
+own mutex has no timeout. `Index.reading` is innermost, except for the lock under which the index is mapped
+(`index_map`).
 
 Locks are polled. A wait inside the kernel would ignore the timeout, so a stopped holder would block all other processes
 forever. The holder writes its pid to the shared page, so that the timeout error can name it.
 """
 
-import contextlib
 import functools
 import itertools
 import operator
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -46,8 +47,9 @@ from kafkalite.system.shared_page import SharedPage
 FIRST_BYTE: Final = 1 << 61
 OPEN, RECOVER, CLEANER, FLUSH, SPARE, WRITE, SERVER = range(7)
 NAMES: Final = ("open", "recover", "cleaner", "flush", "spare", "write", "server")
-CHECKPOINT: Final = 8
-"""Not 7: on Windows, testing SERVER also tests the next byte."""
+CHECKPOINT, INDEXING = 8, 10
+"""With gaps: on Windows, testing a lock also tests the next byte."""
+TASK_NAMES: Final = {CLEANER: "cleaner", CHECKPOINT: "checkpoint", INDEXING: "indexing"}
 FIRST_SEGMENT: Final = FIRST_BYTE + (1 << 32)
 SEGMENTS_END: Final = (1 << 32) - 1
 FREEING_TIMEOUT: Final = 60.0
@@ -226,41 +228,27 @@ class OpenLock:
         self._unlock()
 
 
-class CleanerLock:
-    """The CLEANER lock, held for a `with` block, on a descriptor of its own.
+class TaskLock:
+    """CLEANER, CHECKPOINT or INDEXING, held for a `with` block, on a descriptor of its own.
 
     With its own descriptor, it excludes other threads as well as processes. However the block ends, closing the
     descriptor frees the lock.
     """
 
-    def __init__(self, path: Path, *, shared: bool, timeout: float) -> None:
+    def __init__(self, path: Path, number: int, *, timeout: float) -> None:
         self._path = path
-        self._shared = shared
+        self._number = number
         self._timeout = timeout
 
     def __enter__(self) -> None:
-        self._file = disk.OpenFile(disk.open_file(self._path, write=not self._shared))
-        byte = FIRST_BYTE + CLEANER
+        self._file = disk.OpenFile(disk.open_file(self._path, write=True))
+        byte = FIRST_BYTE + self._number
         self._release = disk.unlock_call(self._file.fd, byte)
-        ProcessLock("store's cleaner", disk.lock_call(self._file.fd, byte, exclusive=not self._shared)).take(
-            self._timeout
-        )
+        ProcessLock(f"store's {TASK_NAMES[self._number]}", disk.lock_call(self._file.fd, byte)).take(self._timeout)
 
     def __exit__(self, *_: object) -> None:
         self._release()  # closing is not enough, because a child forked since then shares the descriptor
         del self._file
-
-
-@contextlib.contextmanager
-def checkpoint_lock(path: Path) -> Iterator[None]:
-    """Hold CHECKPOINT on a descriptor of its own, or raise `StoreBusyError` immediately."""
-    file = disk.OpenFile(disk.open_file(path, write=True))
-    try:
-        ProcessLock("store's checkpoint", disk.lock_call(file.fd, FIRST_BYTE + CHECKPOINT)).take(0)
-        yield
-    finally:
-        disk.unlock_call(file.fd, FIRST_BYTE + CHECKPOINT)()
-        del file
 
 
 class SegmentLocks:
@@ -318,6 +306,10 @@ class Locks:
     def is_cleaning(self) -> bool:
         """Return whether any process holds CLEANER, without acquiring it."""
         return disk.is_locked(self._fd, FIRST_BYTE + CLEANER, also_shared=True)
+
+    def is_indexing(self) -> bool:
+        """Return whether any process holds INDEXING."""
+        return disk.is_locked(self._fd, FIRST_BYTE + INDEXING, also_shared=True)
 
     def retained(self, numbers: Iterable[int]) -> set[int]:
         """Return the segments among these that a copy or a scan retains. Under CLEANER."""

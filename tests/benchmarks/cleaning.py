@@ -26,7 +26,7 @@ from kafkalite.config import GIB, KIB, MIB
 from kafkalite.storage.cleaner import segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.system import clock, disk
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import CLEANER, TaskLock
 
 MONTH_MS: Final = 30 * 24 * 3_600_000
 HOUR_MS: Final = 3_600_000
@@ -120,7 +120,7 @@ def watch(store: kafkalite.Store, month: Month, done: threading.Event) -> None:
     try:
         while not done.wait(0.1):
             month.most_used = max(month.most_used, used(store))
-            with CleanerLock(engine_of(store).current_location().file, shared=True, timeout=60):
+            with TaskLock(engine_of(store).current_location().file, CLEANER, timeout=60):
                 month.most_beyond = max(month.most_beyond, int(used(store) - bound(store)))
     except BaseException as error:
         month.errors.append(error)

@@ -7,21 +7,30 @@ a copy, and not to a thread, are only checked when they are acquired: OPEN, SERV
 A violation is recorded, because a background thread would swallow an exception. It fails the test at its end.
 """
 
-import contextlib
 import functools
 import os
 import threading
 import traceback
 import weakref
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
-from kafkalite.storage.index import checkpoint
 from kafkalite.system import disk, lifecycle, locks
 
-ORDER = ("recover", "open", "checkpoint", "cleaner", "segments", "server", "members", "flush", "spare", "write")
-NAMES = dict(enumerate(locks.NAMES)) | {locks.CHECKPOINT: "checkpoint"}
+ORDER = (
+    "indexing",
+    "recover",
+    "open",
+    "checkpoint",
+    "cleaner",
+    "segments",
+    "server",
+    "members",
+    "flush",
+    "spare",
+    "write",
+)
+NAMES = dict(enumerate(locks.NAMES)) | locks.TASK_NAMES
 
 Store = tuple[int, int] | None
 """The identity of the file that has the locks."""
@@ -113,9 +122,9 @@ def _poll(original: Any, lock: locks.ProcessLock, deadline: Any) -> None:
     original(lock, deadline)
 
 
-def _enter_cleaner(original: Any, lock: Any) -> Any:
+def _enter_task(original: Any, lock: Any) -> Any:
     result = original(lock)
-    _record(disk.path_identity(lock._path), "cleaner", _asking(lock, lambda one: hasattr(one, "_file")))
+    _record(disk.path_identity(lock._path), NAMES[lock._number], _asking(lock, lambda one: hasattr(one, "_file")))
     return result
 
 
@@ -123,17 +132,6 @@ def _exclude(original: Any, lock: locks.SegmentLocks, numbers: Any) -> Any:
     result = original(lock, numbers)
     _record(disk.path_identity(lock._path), "segments", _asking(lock, lambda one: one._file))
     return result
-
-
-@contextlib.contextmanager
-def _checkpoint_lock(original: Any, path: Path) -> Iterator[None]:
-    with original(path):
-        is_held = True
-        _record(disk.path_identity(path), "checkpoint", lambda: is_held)
-        try:
-            yield
-        finally:
-            is_held = False
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
@@ -147,6 +145,5 @@ def install() -> None:
     _wrap(disk, "lock_call", _lock_call)
     _wrap(locks.Locks, "_lock", _create)
     _wrap(locks.ProcessLock, "_poll", _poll)
-    _wrap(locks.CleanerLock, "__enter__", _enter_cleaner)
+    _wrap(locks.TaskLock, "__enter__", _enter_task)
     _wrap(locks.SegmentLocks, "exclude", _exclude)
-    _wrap(checkpoint, "checkpoint_lock", _checkpoint_lock)

@@ -6,7 +6,7 @@ import kafkalite
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import print_fields, print_json, size
+from kafkalite.cli.output import print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
 
 
@@ -25,3 +25,5 @@ def vacuum(store: str, *, as_json: bool) -> None:
         print_json(report._asdict())
     else:
         print_fields({"before": size(report.bytes_before), "after": size(report.bytes_after)})
+        for problem in report.problems:
+            print_message(problem)

@@ -424,13 +424,17 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
     reader = LogReader(engine, topic, partition, max(row.last_offset, start), row.last_offset + 1)
     reader.reads_committed = False  # a reader that begins here waits for an open transaction
     while reader.offset < end:
-        found = reader.next_batch()
+        try:
+            found = reader.next_batch()
+        except OffsetOutOfRangeError:  # removed since the lookup
+            reader.seek(start := engine.read(Snapshot.log_start_offset, log_id))
+            continue
         if found is None:
             break
         for offset, timestamp in zip(found.columns.offsets, found.columns.timestamps_ms, strict=True):
             if timestamp >= timestamp_ms and offset >= start:
                 return offset, timestamp
-    return end, None
+    return max(start, end), None
 
 
 def between(columns: Columns, start: int, end: int | None) -> Columns:

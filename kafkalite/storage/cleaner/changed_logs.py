@@ -132,11 +132,14 @@ class _Update:
         start, _ = index.log_bounds(transaction, log_id)
         if not (self._delete_batches(log_id, start) and self._count(log_id)):
             return False
+        is_building = False
         if topic is not None and topic.settings["key_index"]:
             is_swept = self._sweep(log_id, start)
+        elif is_building := key_index.has_rows(transaction, log_id) and self._engine.locks.is_indexing():
+            is_swept = False
         else:
             is_swept = all(self._delete_rows(table, log_id) for table in key_index.TABLES)
-        if not is_swept and self._finishes_sweeps:
+        if not is_swept and self._finishes_sweeps and not is_building:
             return False
         due_ms = ledger.NEVER
         if topic is not None:

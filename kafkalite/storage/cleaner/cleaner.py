@@ -69,7 +69,7 @@ from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.space import CHECKPOINT
 from kafkalite.system import background, clock, lifecycle
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import CLEANER, TaskLock
 
 T = TypeVar("T")
 
@@ -371,7 +371,7 @@ class Cleaner:
         """Hold CLEANER. Raises `StoreBusyError` after the timeout, or at once if this thread holds it."""
         if engine.allocator.cleaning_thread == threading.get_ident():
             raise StoreBusyError("this thread is already cleaning the store: try again after that call has returned")
-        with CleanerLock(engine.current_location().file, shared=False, timeout=timeout):
+        with TaskLock(engine.current_location().file, CLEANER, timeout=timeout):
             try:
                 engine.allocator.cleaning_thread = threading.get_ident()
                 yield

@@ -1,18 +1,20 @@
 """Rows of the key index (`storage.index.key_index`): built for a topic that has records already.
 
-This happens under the CLEANER lock. So no batch moves while it is read, and no cleaner deletes the rows of an
-unfinished index.
+The cleaner continues meanwhile. Batches are read under WRITE, so they cannot move, and a copy updates the rows that
+exist already. INDEXING keeps the cleaner from deleting those as the rows of a topic without a key index.
 """
 
 from collections.abc import Callable
+from itertools import islice, product, starmap
 
 import lmdb
 
 from kafkalite.common.topic_state import TopicState
-from kafkalite.storage.cleaner import changed_logs
+from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index.key_index import KeyIndexBuilder
-from kafkalite.system.locks import CleanerLock
+from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index.key_index import TABLES, KeyIndexBuilder
+from kafkalite.system.locks import INDEXING, TaskLock
 
 
 def build(
@@ -26,10 +28,12 @@ def build(
     `switch_on` must change the topic's setting, and call its argument in the same transaction: that writes the rows of
     the last records. Raises `TopicSettingsError` for a key in a partition that it does not belong to.
     """
-    with CleanerLock(engine.current_location().file, shared=False, timeout=DEFAULT_TIMEOUT):
+    with TaskLock(engine.current_location().file, INDEXING, timeout=DEFAULT_TIMEOUT):
         if engine.current(topic).settings["key_index"]:  # another process was faster
             return
-        changed_logs.sweep_keys(engine, topic.log_ids)  # those of an earlier index
+        for prefix in starmap(ledger.key_of, product(TABLES, topic.log_ids)):  # the rows of an earlier index
+            while rows := [(key, None) for key, _ in islice(published.table(engine, prefix), published.ROWS_PER_STEP)]:
+                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, rows)
         builder = KeyIndexBuilder(engine.journal, topic.log_ids, partition_of)
         while engine.locks.write.holding(DEFAULT_TIMEOUT, builder.step, engine.index):
             pass

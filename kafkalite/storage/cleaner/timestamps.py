@@ -16,9 +16,10 @@ from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.formats.records.native import Columns
+from kafkalite.storage import batch_reads
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, key_index, ledger
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import NO_TIMESTAMP, BatchRow
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.snapshot import Snapshot
@@ -33,17 +34,32 @@ def of_records(envelope: Envelope, columns: Columns, start: int = 0) -> int:
     return envelope.max_timestamp if min(left, default=0) < 0 else max(left, default=NO_TIMESTAMP)
 
 
+def _of_view(view: memoryview, start: int) -> int:
+    envelope = parse(view)
+    if envelope.base_offset < start:
+        return of_records(*batch.decode(view), start)
+    return envelope.max_timestamp if envelope.count else NO_TIMESTAMP
+
+
 def _of_batch(journal: Journal, log_id: int, row: BatchRow, start: int) -> int:
-    """As `of_records`, for a stored batch. An unreadable one has its row's timestamp."""
-    if (view := key_index.read_batch(journal, log_id, row)) is None:
-        return row.max_timestamp
+    """As `of_records`, for a stored batch that cannot move. An unreadable one has its row's timestamp."""
     try:
-        envelope = parse(view)
-        if envelope.base_offset < start:
-            return of_records(*batch.decode(view), start)
+        return _of_view(batch_reads.read(journal, log_id, row), start)
     except (CorruptRecordError, UnsupportedError):
         return row.max_timestamp
-    return envelope.max_timestamp if envelope.count else NO_TIMESTAMP
+
+
+def _of_current_batch(engine: Engine, log_id: int, row: BatchRow, start: int) -> int:
+    """As `_of_batch`, without a lock."""
+
+    def attempt(snapshot: Snapshot) -> int:
+        found = next(snapshot.batches(log_id, row.last_offset), None)
+        return _of_view(batch_reads.read(engine.journal, log_id, found), start) if found else NO_TIMESTAMP
+
+    try:
+        return batch_reads.retrying(engine.read, attempt)
+    except (CorruptRecordError, UnsupportedError):
+        return row.max_timestamp
 
 
 def _before(transaction: lmdb.Transaction, log_id: int, offset: int, start: int) -> int:
@@ -59,16 +75,16 @@ def greatest(engine: Engine, log_id: int, end: int = index.OFFSET_MAX) -> tuple[
         end = min(end, index.log_end(transaction, log_id)[0])
         bound = _before(transaction, log_id, end, start)
         row = next(index.batches_backward(transaction, log_id, end), None)
-    if row is None or bound == NO_TIMESTAMP or _of_batch(engine.journal, log_id, row, start) >= bound:
+    if row is None or bound == NO_TIMESTAMP or _of_current_batch(engine, log_id, row, start) >= bound:
         return bound, None
     row = engine.read(Snapshot.first_batch_since, log_id, bound, end) or row
-    found, stale = _of_batch(engine.journal, log_id, row, start), None
+    found, stale = _of_current_batch(engine, log_id, row, start), None
     while found < bound:
         with engine.reading, engine.snapshot() as transaction:
             row = next(index.batches_backward(transaction, log_id, end), None)
         if row is None or row.last_offset < start or row.max_timestamp <= found:
             return found, stale
-        found = max(found, _of_batch(engine.journal, log_id, row, start))
+        found = max(found, _of_current_batch(engine, log_id, row, start))
         stale = end = row.last_offset
     return found, None
 

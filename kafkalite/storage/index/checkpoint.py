@@ -37,7 +37,7 @@ from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import disk
-from kafkalite.system.locks import checkpoint_lock
+from kafkalite.system.locks import CHECKPOINT, TaskLock
 
 MIN_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
@@ -110,7 +110,7 @@ def take(
     Raises `StoreBusyError` when another process makes one, and `FileNotFoundError` after a `remove` meanwhile.
     """
     unfinished = place.run / place.checkpoint.name
-    with checkpoint_lock(place.file):
+    with TaskLock(place.file, CHECKPOINT, timeout=0):
         fd = disk.open_file(unfinished, write=True, create=place.access())  # first, so that `remove` cancels any claim
         try:
             disk.truncate(fd, 0)

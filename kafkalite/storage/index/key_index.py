@@ -139,7 +139,7 @@ def remove_dropped(
     if copy.count > copy.last_offset_delta or not has_rows(transaction, log_id):
         return
     replaced = index.batches(transaction, log_id, base_offset, base_offset + copy.last_offset_delta + 1)
-    views = [view for row in replaced if (view := read_batch(journal, log_id, row)) is not None]
+    views = [view for row in replaced if (view := _read(journal, log_id, row)) is not None]
     if sum(parse(view).count for view in views) == copy.count:
         return
     kept, dropped = set(batch.opened(copy, base_offset)[1].offsets), dict[bytes, set[int]]()
@@ -229,7 +229,7 @@ def entries(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> 
     return b"".join(_kept(value, range(start, end).__contains__) for _, value in _rows_from(transaction, row, start))
 
 
-def read_batch(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
+def _read(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
     """Return the bytes of a batch. An unreadable batch has no entries: reads and `check` report it."""
     try:
         return batch_reads.read(journal, log_id, row)
@@ -298,7 +298,7 @@ class KeyIndexBuilder:
     def _records(self, partition: int, log_id: int, row: BatchRow) -> list[Columns]:
         """Return the records of a batch, with empty values."""
         with contextlib.suppress(CorruptRecordError):
-            if (view := read_batch(self._journal, log_id, row)) is not None:
+            if (view := _read(self._journal, log_id, row)) is not None:
                 envelope, columns = batch.decode(view)
                 _refuse_transactions(envelope.attributes)
                 if self._partition_of is not None:

@@ -16,6 +16,7 @@ from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError,
 from kafkalite.model import Progress
 from kafkalite.storage import opening, recovery
 from kafkalite.storage.cleaner.cleaner import Groups
+from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL
 from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index.stale_rows import StaleRows
@@ -34,10 +35,12 @@ class VacuumReport(NamedTuple):
     Attributes:
         bytes_before: The length of the store's file before the vacuum, in bytes. For a directory, that of all segments.
         bytes_after: Its length afterward, in bytes.
+        problems: A message for each damaged original beside the store, which may still have removed records.
     """
 
     bytes_before: int
     bytes_after: int
+    problems: tuple[str, ...] = ()
 
 
 def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progress | None) -> VacuumReport:
@@ -49,9 +52,9 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     try:
         problems = _purge(place, groups)
     except StoreFullError:
-        if place.is_directory or not _shrink(place, progress):
-            raise
-        problems = _purge(place, groups)
+        if not place.is_directory:
+            _shrink(place, progress)
+        problems = _purge(place, groups, may_exceed_bound=True)
     is_replaced = not place.is_directory and _shrink(place, progress)
     try:
         with repair.exclusive_access(place):
@@ -59,9 +62,10 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     except StoreBusyError:
         if not is_replaced:  # otherwise the process that was faster has built a new index
             raise
-    if problems:
+    originals = tuple(map(DAMAGED_ORIGINAL.format, place.damaged_originals()))
+    if problems := [one for one in problems if one not in originals]:
         raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(problems)}")
-    return VacuumReport(before, _length(place))
+    return VacuumReport(before, _length(place), originals)
 
 
 def _length(place: Place) -> int:
@@ -73,7 +77,7 @@ def _opened(place: Place) -> contextlib.closing[Engine]:
     return contextlib.closing(open_engine(place.path, create=False, read_only=False, durability=None, settings={}))
 
 
-def _purge(place: Place, groups: Groups) -> Sequence[str]:
+def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> Sequence[str]:
     """Purge a store, unless it is damaged; return the problems."""
     with _opened(place) as engine:
         if engine.is_following:
@@ -88,7 +92,7 @@ def _purge(place: Place, groups: Groups) -> Sequence[str]:
         except CorruptRecordError as error:
             raise _damaged(place, error) from error
         upload_state.release(place, engine.journal.store_id)
-        scheduler_of(engine).groups = groups
+        scheduler_of(engine).groups, engine.space.may_exceed_bound = groups, may_exceed_bound
         return cleaner_of(engine).clean(force=True, purges=True).problems
 
 

@@ -137,7 +137,7 @@ def test_a_steady_workload_continues_after_maintenance(
 def test_a_vacuum_moves_a_segment_that_is_too_large_for_the_bound(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
     with store.transaction() as transaction:
-        for name in ("kept", "deleted") * 100:
+        for name in ("kept", "deleted") * 120:
             transaction.send(store.topic(name), VALUE)
     store.delete_topic("deleted")
     with pytest.raises(StoreFullError, match="kafkalite vacuum"):

@@ -10,7 +10,7 @@ from kafkalite.storage import stats
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.stats import PartitionWatch
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import CLEANER, TaskLock
 from tests.default.storage import kit
 
 
@@ -160,7 +160,7 @@ def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch:
 def test_stats_show_a_running_cleaning(path: Path) -> None:
     with kafkalite.connect(path) as store:
         assert not store.admin.stats().is_cleaning
-        with CleanerLock(resolve(path).file, shared=False, timeout=0):
+        with TaskLock(resolve(path).file, CLEANER, timeout=0):
             assert store.admin.stats().is_cleaning
         assert not store.admin.stats().is_cleaning
         assert store.check().ok

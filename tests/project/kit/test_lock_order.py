@@ -6,7 +6,7 @@ import pytest
 
 from kafkalite.storage.engine import Engine
 from kafkalite.system import locks
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import CLEANER, TaskLock
 from tests.kit import lock_order
 
 
@@ -21,7 +21,7 @@ def test_the_order_is_the_documented_one() -> None:
 def test_only_the_wrong_order_is_reported(engine: Engine) -> None:
     def hold(name: str = "", *inner: str) -> None:
         if name == "cleaner":
-            with CleanerLock(engine.place.file, shared=False, timeout=60):
+            with TaskLock(engine.place.file, CLEANER, timeout=60):
                 hold(*inner)
         elif name:
             getattr(engine.locks, name).holding(60, hold, *inner)
@@ -34,7 +34,7 @@ def test_only_the_wrong_order_is_reported(engine: Engine) -> None:
 
 
 def test_a_thread_that_waits_for_itself_fails_immediately(engine: Engine) -> None:
-    first, second = (CleanerLock(engine.place.file, shared=False, timeout=3600) for _ in range(2))
+    first, second = (TaskLock(engine.place.file, CLEANER, timeout=3600) for _ in range(2))
     with first, pytest.raises(AssertionError, match="which it holds"), second:
         pass
     assert violations() == ["this thread waits for the cleaner lock, which it holds"]

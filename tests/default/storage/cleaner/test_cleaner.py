@@ -22,7 +22,7 @@ from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock, disk
-from kafkalite.system.locks import CleanerLock
+from kafkalite.system.locks import CLEANER, TaskLock
 from tests.conftest import has
 from tests.default.storage.kit import (
     LOG,
@@ -243,7 +243,7 @@ def test_deferred_space_is_freed_on_close(path: Path, monkeypatch: pytest.Monkey
             monkeypatch.setattr(cleaner, "MAX_INLINE_ROWS", 0)
             store.delete_topic("t")
         else:
-            with CleanerLock(resolve(path).file, shared=False, timeout=0):
+            with TaskLock(resolve(path).file, CLEANER, timeout=0):
                 store.delete_topic("t")
     assert used(path) < 3 * SEGMENT_BYTES
 
@@ -397,7 +397,7 @@ def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path
 def test_a_cleaning_excludes_another_one_but_no_copy(open_store: Open, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     store = open_store(path)
-    with CleanerLock(path, shared=False, timeout=0):
+    with TaskLock(path, CLEANER, timeout=0):
         with pytest.raises(StoreBusyError, match="cleaner lock"):
             cleaner_of(engine_of(store)).clean(timeout=0)
         assert store.check().ok

@@ -142,3 +142,12 @@ def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) ->
     before = length()
     assert kafkalite.vacuum(tmp_path / "s") == (before, length())
     verify_store(tmp_path / "s")
+
+
+def test_a_vacuum_names_a_damaged_original_and_keeps_it(path: Path) -> None:
+    kafkalite.connect(path).close()
+    original = Path(f"{path}.damaged-1")
+    original.touch()
+    (problem,) = kafkalite.vacuum(path).problems
+    assert original.name in problem
+    assert original.exists()
