@@ -327,6 +327,17 @@ def test_a_deleted_record_loses_its_pending_retry(store: Store, is_compacted: bo
         assert b"job" not in [one.value for one in group.records(until="end")]
 
 
+def test_compaction_removes_the_retries_of_every_partition(store: Store) -> None:
+    jobs = store.topic("jobs", partitions=2, cleanup_policy="compact")
+    jobs.append(b"old", key=b"k", partition=1)
+    with Kind(store, is_queue=True).member(jobs) as group:
+        group.release(group.poll(max_records=1, timeout=30)[0], delay=3600)
+        group.commit()
+        jobs.append(b"new", key=b"k", partition=1)
+        store.compact()
+        assert sum(one["delayed"] for one in group.describe()) == 0
+
+
 @pytest.mark.parametrize("delay", [0, 3600])
 def test_a_released_record_is_not_delivered_again_after_its_deletion(store: Store, delay: int) -> None:
     jobs = store.topic("jobs", key_index=True)

@@ -260,8 +260,14 @@ def test_segments_are_freed_around_retained_ones(open_store: OpenStore, path: Pa
     assert_equal(path, work.model)
 
 
+@pytest.mark.parametrize(("removed", "first_retained"), [([], 3), ([4], 5)])
 def test_a_retained_segment_may_be_off_the_path_after_an_interrupted_cleaning(
-    open_store: OpenStore, path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+    open_store: OpenStore,
+    path: Path,
+    seed: int,
+    monkeypatch: pytest.MonkeyPatch,
+    removed: list[int],
+    first_retained: int,
 ) -> None:
     work = Workload(open_store(path, segment_bytes=segment.FIRST_SIZE), seed)
     for _ in range(35):
@@ -271,8 +277,9 @@ def test_a_retained_segment_may_be_off_the_path_after_an_interrupted_cleaning(
         with monkeypatch.context() as patch:
             patch.setattr(work.engine.journal, "remove", set)  # the links are written, but all segments stay
             work.clean()
-        assert [number for number in work.numbers() if number < 5] == [2]
-        locks.retain(3)
+        assert [number for number in work.numbers() if number < 6] == [2]
+        work.engine.journal.remove(removed)
+        locks.retain(first_retained)
         work.clean()
         assert 2 not in work.numbers()
         work.store.close()

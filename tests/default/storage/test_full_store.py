@@ -14,8 +14,9 @@ from kafkalite.backup import Uploader, restore
 from kafkalite.config import MIB
 from kafkalite.storage.cleaner import key_deletion
 from kafkalite.storage.index import key_index
-from kafkalite.storage.journal.segment import FIRST_SIZE
+from kafkalite.storage.journal.segment import FIRST_SIZE, number_of
 from kafkalite.system import clock
+from kafkalite.system.locks import SegmentLocks
 from tests.conftest import OpenStore
 from tests.default.storage.test_space import BOUND, VALUE, bounded, fill, size_of
 from tests.kit.small_store import journal_files
@@ -173,6 +174,26 @@ def test_compact_merges_a_full_store_if_that_frees_space(
     assert (fill(lambda _: topic.append(VALUE)) > 50) == is_compressible
 
 
+def test_merging_a_full_store_stops_at_a_segment_that_a_copy_retains(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    topic = store.topic("t", merge_batches=False)
+    count = fill(lambda _: topic.append(bytes(3000)))
+    topic.alter(merge_batches=True)
+    with contextlib.closing(SegmentLocks(engine_of(store).place.file)) as locks:
+        locks.retain(0)
+        assert store.compact().merged <= FIRST_SIZE // 3000, "further copies would only use up the reserve"
+    assert store.compact().merged > count // 2
+
+
+def test_delete_key_may_use_the_reserve(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    customers, clicks = store.topic("customers", key_index=True), store.topic("clicks")
+    customers.append_many([VALUE * 2, b""], keys=[b"ann", b"bob"])
+    fill(lambda _: clicks.append(VALUE))
+    assert customers.delete_key(b"bob") == 1
+    assert [one.key for one in customers.read()] == [b"ann"]
+
+
 def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
     customers, clicks = store.topic("customers", key_index=True), store.topic("clicks")
@@ -208,6 +229,22 @@ def test_the_cleaner_may_replace_the_batches_that_delete_key_has_read(
     assert [one.offset for one in topic.read()] == [one for one in range(20) if cleanings <= one % 5 < 4]
 
 
+def test_delete_key_includes_records_that_are_scheduled_meanwhile(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topic, prepare = open_store(":memory:").topic("t", key_index=True), key_deletion._Deletion.prepare
+
+    def prepare_and_schedule(deletion: key_deletion._Deletion) -> None:
+        prepare(deletion)
+        for key in (b"bob", b"ann"):
+            topic.append(b"", key=key, delay=3600)
+
+    topic.append(b"", key=b"bob", delay=3600)
+    monkeypatch.setattr(key_deletion._Deletion, "prepare", prepare_and_schedule)
+    assert topic.delete_key(b"bob") == 2
+    assert [one.key for one in topic.scheduled()] == [b"ann"]
+
+
 def test_the_cleaner_runs_while_a_key_index_is_built(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -229,3 +266,25 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
     topic.alter(key_index=True)
     assert merged[0] == 30
     assert [[one.offset for one in topic.read(key=key)] for key in keys[:5]] == [[*range(n, 30, 5)] for n in range(5)]
+
+
+def test_an_append_evicts_segments_that_are_partly_live(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    kept, deleted = store.topic("kept"), store.topic("deleted")
+    count = fill(lambda number: (deleted if number % 3 else kept).append(VALUE))
+    engine = engine_of(store)
+    with contextlib.closing(SegmentLocks(engine.place.file)) as locks:
+        locks.retain(0, number_of(engine.positions().tail))
+        store.delete_topic("deleted")
+        assert fill(lambda _: kept.append(VALUE)) > count // 3
+
+
+def test_an_append_evicts_the_segments_that_it_merges(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    topic = store.topic("t")
+    with contextlib.closing(SegmentLocks(engine_of(store).place.file)) as locks:
+        locks.retain(0)
+        for number in range(3000):
+            topic.append(bytes(3000))
+            if not number % 20:
+                store.admin.alter_offsets(f"g{number}", {("t", 0): number})

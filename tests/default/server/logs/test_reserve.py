@@ -82,3 +82,21 @@ def test_the_server_verifies_the_mark_of_a_dead_letter(store: kafkalite.Store, m
         send(own, 1)
         with pytest.raises(StoreFullError):  # nor may a forgery use the rest of the letter's segment
             send(own, 0)
+
+
+def test_a_dead_letter_needs_the_offset_of_its_own_partition(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    full = open_store(":memory:", max_store_bytes=BOUND)
+    jobs, dead = full.topic("jobs", partitions=2), full.topic("dead")
+    fill(lambda number: jobs.append(VALUE, partition=number % 2))
+    monkeypatch.setattr(commit, "CommitData", lambda **all_: CommitData(**all_ | {"is_dead_letter": True}))
+    with (
+        kafkalite.serve(full, port=0) as server,
+        kafkalite.connect(f"kafka://{server.bootstrap}") as store,
+        store.consumer_group("g", "jobs", enable_auto_commit=False) as group,
+    ):
+        (record,) = group.poll(max_records=1, timeout=60)
+        with pytest.raises(StoreFullError), store.transaction(group) as transaction:
+            transaction.send("dead", VALUE, headers=letter_headers(("jobs", 1 - record.partition), 0, "g", 1, None))
+    assert dead.end_offsets() == {0: 0}

@@ -10,6 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
+from kafkalite.backup import Uploader, restore
 from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFullError
 from kafkalite.formats.records import compression, kafka_v2
@@ -32,6 +33,7 @@ from tests.default.storage.replica.test_follower import Leader, copies
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock, until
 from tests.kit.remains import remains
+from tests.kit.small_store import journal_files
 
 __all__ = ["copies"]  # fixtures
 
@@ -390,3 +392,37 @@ def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClo
     assert independent_reader.read(path) == before
     kafkalite.vacuum(path)
     assert (remains(path, GONE), independent_reader.read(path)["jobs", 0]) == ({}, before["jobs", 0][1:])
+
+
+@pytest.mark.parametrize("action", ["check", "repair of the index", "repair of the journal", "restore"])
+def test_expired_superseded_and_finished_records_survive(path: Path, manual_clock: ManualClock, action: str) -> None:
+    def left() -> list[int]:
+        found = independent_reader.read(path)
+        return [len(found.get((name, 0), ())) for name in ("old", "table", "jobs")]
+
+    def run_background_tasks(*_: int) -> None:
+        manual_clock.advance(HOUR)
+
+    url = path.with_name("bucket").as_uri()
+    with kafkalite.connect(path) as store:
+        store.topic("other").append(b"to be damaged")
+        store.topic("old", retention_ms=1000).append(b"expired")
+        store.topic("table", cleanup_policy="compact").append_many([b"superseded", b"latest"], keys=[b"k", b"k"])
+        store.topic("jobs", delete_finished=True).append(b"finished")
+        store.admin.alter_offsets("g", {("jobs", 0): 1})
+        with contextlib.closing(Uploader(store, url)) as uploader:
+            uploader.sync()
+        index_path = engine_of(store).place.index
+    manual_clock.advance(HOUR)
+    if action == "check":
+        assert kafkalite.check(path, progress=run_background_tasks).ok
+    elif action == "restore":
+        restore(url, path := path.with_stem("restored"), progress=run_background_tasks)
+    else:
+        index_path.unlink()
+        for file in journal_files(path) if action.endswith("journal") else ():
+            file.write_bytes(file.read_bytes().replace(b"to be damaged", b"TO BE DAMAGED"))
+        assert action.endswith(kafkalite.repair(path, progress=run_background_tasks).outcome)
+    assert left() == [1, 2, 1]
+    kafkalite.vacuum(path)
+    assert left() == [0, 1, 0]
