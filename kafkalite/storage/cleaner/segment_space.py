@@ -62,8 +62,6 @@ NEGLIGIBLE_RATIO: Final = 1 / 16
 KEYS_PER_COMMIT: Final = 50
 RECORD_OVERHEAD: Final = 8
 SQUEEZED_LIVE_RATIO: Final = 0.85
-MERGED: Final = ledger.MEMOS + b"merged"
-"""The last segment that `merge_segments` has examined."""
 MIN_GAIN_FACTOR: Final = 4
 """Internal records are rewritten if that frees this many times their size."""
 
@@ -307,7 +305,7 @@ def merge_segments(engine: Engine, wanted: float, problems: list[str]) -> Iterat
     end = segment.number_of(engine.positions().published)
     changed_logs.update(engine)
     with engine.reading, engine.snapshot() as transaction:
-        examined = first = (ledger.memo(transaction, MERGED) or 0) if wanted < math.inf else 0
+        examined = first = (ledger.memo(transaction, ledger.MERGED) or 0) if wanted < math.inf else 0
     usage = usage_before(engine, end)
     for number in sorted(filter(first.__lt__, usage.live)):
         if engine.space.room(Priority.APPEND) >= wanted:
@@ -327,7 +325,7 @@ def merge_segments(engine: Engine, wanted: float, problems: list[str]) -> Iterat
             yield len(replaced)
         examined = number
     if examined > first:
-        rows = [(MERGED, msgpack.packb(examined))]
+        rows = [(ledger.MERGED, msgpack.packb(examined))]
         engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, rows)
 
 

@@ -41,6 +41,8 @@ LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, 
 """The other tables whose rows belong to a log. Its id is the first field of the key."""
 SETTLED: Final = MEMOS + b"space"
 """The state of the journal in which no segment was left to free. A copy deletes it."""
+MERGED: Final = MEMOS + b"merged"
+"""The last segment that a full store has examined for small batches. A change of a topic deletes it."""
 DUE_KEY: Final = Struct(">cQI")
 SHARE_KEY: Final = Struct(">cII?")
 SHARE_ROW: Final = Struct(">QQ")
@@ -126,6 +128,7 @@ def mark_affected(transaction: lmdb.Transaction, facts: Rows) -> None:
         if key[:1] == index.LOGS and value != index.get(transaction, key):
             logs.append(key)
         elif key[:1] == index.TOPICS and (old := index.get(transaction, key)) and old != value:
+            transaction.delete(MERGED)
             for first, count in msgpack.unpackb(old)["logs"]:  # a log without totals is marked already, or has no rows
                 known = (one for one, _ in index.rows(transaction, TOTALS, key_of(TOTALS, first)))
                 logs += takewhile(key_of(TOTALS, first + count - 1).__ge__, known)

@@ -279,6 +279,13 @@ def test_an_append_evicts_segments_that_are_partly_live(open_store: OpenStore, p
         assert fill(lambda _: kept.append(VALUE)) > count // 3
 
 
+def test_an_append_merges_a_full_store_once_its_topic_allows_that(open_store: OpenStore, path: Path) -> None:
+    topic = open_store(path, max_store_bytes=BOUND, durability="none").topic("t", merge_batches=False)
+    fill(lambda _: topic.append(bytes(3000)))
+    topic.alter(merge_batches=True)
+    assert fill(lambda _: topic.append(VALUE)) > 50
+
+
 def test_an_append_evicts_the_segments_that_it_merges(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
     topic = store.topic("t")
