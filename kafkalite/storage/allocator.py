@@ -69,6 +69,7 @@ class Allocator:
 
     def __init__(self, store: OpenStore) -> None:
         self._store = store
+        self._shrunk_at = 0
         self.is_preparing = False
         """Whether a background task is about to prepare a segment."""
         self.on_new_segment: Callable[[], object] = lambda: None
@@ -137,13 +138,18 @@ class Allocator:
             store.locks.spare.holding(TIMEOUT, drop)
 
     def _shrink_index(self) -> None:
-        """Give back the space that the index needed in the past: LMDB never shrinks its file."""
-        store = self._store
+        """Give back the space that the index needed in the past: LMDB never shrinks its file.
+
+        That is done once until the journal changes: the commit that needs room may enlarge the index again.
+        """
+        store, tail = self._store, self._store.index.positions().tail
         unused, length = store.index.unused_bytes(), store.index.map.length()
         gain = min(unused, length - index_map.MIN_SIZE)
         is_worthwhile = gain >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if store.space.is_over() else 3))
-        if is_worthwhile and length - unused < store.space.room(Priority.FREEING):
+        if is_worthwhile and tail != self._shrunk_at and length - unused < store.space.room(Priority.FREEING):
             store.compact_index()
+            if store.index.map.length() < length:
+                self._shrunk_at = tail
             store.locks.write.holding(TIMEOUT, store.space.refill)
 
     # Preparing segments

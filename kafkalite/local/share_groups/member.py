@@ -16,7 +16,7 @@ from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, Un
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.local.share_groups.records import MAX_LETTER_BYTES, HeldRecords, SharePartitionReader
+from kafkalite.local.share_groups.records import HeldRecords, SharePartitionReader, max_letter_bytes
 from kafkalite.local.share_groups.retries import forget_deleted
 from kafkalite.local.share_groups.state import PartitionScan, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, RecordSpan
@@ -319,14 +319,16 @@ class LocalShareMember:
 
     def _add_letters(self, step: ShareStep) -> None:
         """Commit letters with their rejections. Later, the error message would be lost, and perhaps the record."""
-        size, target = 0, None
+        size, target, limit = 0, None, 1
         for key, some in step.acknowledgements.items():
             failures = (one for one in some if one.type in (AcknowledgeType.REJECT, AcknowledgeType.RELEASE))
             for offset, one in self._held.matching(key, failures):
                 count = self._held.delivery_count(key, offset)
                 is_exhausted = count >= self._config.max_delivery_count
-                if size < MAX_LETTER_BYTES and (is_exhausted or one.type is AcknowledgeType.REJECT):
-                    target, columns = target or self._letter_topic(), self._held.columns(key, offset)
+                if size < limit and (is_exhausted or one.type is AcknowledgeType.REJECT):
+                    if target is None:
+                        target, limit = self._letter_topic(), max_letter_bytes(self._engine)
+                    columns = self._held.columns(key, offset)
                     message = one.message or (EXHAUSTED if is_exhausted else None)
                     letter = dead_letter(target, _partition(key), columns, 0, self._config.group_id, count, message)
                     step.letters.setdefault(key, []).append((offset, offset, [letter]))

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
 from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder, header_size
-from kafkalite.common.operation import Append
+from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.native import Columns, HeaderTuple
@@ -28,6 +28,7 @@ HEADER_BYTES: Final = 4
 """The serialized size of a header besides its name and value."""
 MAX_LETTER_BYTES: Final = 16 << 20
 """The size at which a commit takes no more dead letters, and at which a member starts to forget held records."""
+MIN_LETTER_BYTES: Final = 64 << 10
 HELD_BYTES: Final = 250
 """The memory that a held record, or one of its headers, needs besides its data."""
 
@@ -44,6 +45,12 @@ class ReadResult(NamedTuple):
     """The damage at `unread_from`."""
     is_undecided: bool = False
     """Whether the record at `unread_from` belongs to an open transaction."""
+
+
+def max_letter_bytes(engine: Engine) -> int:
+    """Return the size at which a commit takes no more letters. A small one also fits the reserve of a full store."""
+    space = engine.space
+    return min(MAX_LETTER_BYTES, space.segment_limit() // 2, max(MIN_LETTER_BYTES, space.room(Priority.APPEND) // 8))
 
 
 class HeldRecords:
@@ -195,18 +202,18 @@ class SharePartitionReader:
         """Return the appends that copy these records, delivered `count` times, to the dead letter topic.
 
         `messages` has the reasons, by offset. A record that cannot be read has no append. The result ends before
-        `last` if it has reached `MAX_LETTER_BYTES`.
+        `last` if it has reached `max_letter_bytes`.
         """
         source = self.share_partition.topic.name, self.share_partition.partition
         found: list[tuple[int, int, Sequence[Append]]] = []
-        offset, size = first, 0
+        offset, size, limit = first, 0, max_letter_bytes(self._engine)
         try:
             for _, columns in self._columns(first, last):
                 for number, at in enumerate(columns.offsets):
                     letter = dead_letter(target, source, columns, number, group_id, count, messages.get(at))
                     found.append((offset, at, [letter]))
                     offset, size = at + 1, size + letter.batch.size
-                    if size >= MAX_LETTER_BYTES:
+                    if size >= limit:
                         return found
         except CorruptRecordError:
             self._batch = None

@@ -301,7 +301,13 @@ class Cleaner:
             return CompactReport()
         engine.check_open()
         with self.locked(engine, timeout):
-            return self._clean(engine, Effort.REGULAR, math.inf, force=force, purges=purges, progress=progress)
+            report = self._clean(engine, Effort.REGULAR, math.inf, force=force, purges=purges, progress=progress)
+        if not purges:
+            return report
+        work = purge.Purge(engine, partial(self._free, engine))
+        work.run(partial(self.locked, engine, timeout), progress)
+        engine.checkpoint_later(renews=True)
+        return report._replace(freed_bytes=report.freed_bytes + work.freed, problems=(*report.problems, *work.problems))
 
     def _clean(
         self,
@@ -345,9 +351,9 @@ class Cleaner:
                     if not gain:  # a copy retains the segment
                         break
             report = report._replace(problems=(*report.problems, *problems))
-        if is_purged := purges or purge.is_pending(engine):
+        if is_purged := not purges and purge.is_pending(engine):
             work = purge.Purge(engine, partial(self._free, engine))
-            (partial(work.run, progress) if purges else work.follow)()
+            work.follow()
             freed, report = freed + work.freed, report._replace(problems=(*report.problems, *work.problems))
         self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
         self.cleaned_ms = started_ms

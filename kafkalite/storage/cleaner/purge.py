@@ -1,6 +1,6 @@
 """Purge: erase the bytes of removed records from all files of a store, while it is in use.
 
-A removal only makes records unreadable. After a forced cleaning, and under CLEANER, a purge does this:
+A removal only makes records unreadable. After a forced cleaning, a purge does this:
 
     1  replaces each batch that a log's start lies in by a copy without the earlier records
     2  begins a new segment, so that all removed records lie before it
@@ -12,7 +12,8 @@ A removal only makes records unreadable. After a forced cleaning, and under CLEA
 
 The index and its checkpoints have keys, but never a value or a header (`internal_logs`).
 
-Steps 1 to 4 are ordinary commits, so a purge can be stopped anywhere. The next one does what is left.
+Steps 1 to 4 are ordinary commits, so a purge can be stopped anywhere. The next one does what is left. In step 4 it
+scans without CLEANER, and holds that lock for one segment at a time, so that appends can make room in between.
 
 In a replicated store, the leader then appends the fact `["purge"]`, with the number of the segment of step 2. Each
 replica that finds it, however much later, frees its own segments and does step 5. Then it records that number in its
@@ -22,6 +23,7 @@ index, and reports it to the leader (`replication.watchdog`).
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 import msgpack
@@ -43,12 +45,14 @@ from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import frame, segment, upload_state
 from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import MAX_SLEEP
 
 FACT: Final = ("purge",)
 PURGED: Final = ledger.MEMOS + b"purged"
 PATIENCE_SECONDS: Final = 10.0
 """How long to wait for copies and scans to release the dead segments."""
 PAUSE_SECONDS: Final = 0.25
+Locked = Callable[[], AbstractContextManager[None]]
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
 DAMAGED_ORIGINAL: Final = "the damaged original {} may still have removed records: delete it if no records are missing"
 
@@ -75,28 +79,37 @@ class Purge:
         self.problems: list[str] = []
         """Where removed records are left."""
 
-    def run(self, progress: Progress | None) -> None:
-        """Do all steps. Raises `StoreFullError`, and `NotLeaderError` on a follower."""
+    def run(self, locked: Locked, progress: Progress | None) -> None:
+        """Do all steps; `locked` holds CLEANER. Raises `StoreFullError`, and `NotLeaderError` on a follower."""
         engine = self._engine
         if engine.committer.leadership is not None:
             engine.committer.leadership.check()
-        for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
-            self._trim(index.LOG_KEY.unpack(key)[1], index.LOG_ROW.unpack(value)[0])
-        end = segment_space.roll(self._engine)
-        with engine.reading, engine.snapshot() as transaction:
-            count = index.log_end(transaction, DELAYED_LOG)[0] - index.log_bounds(transaction, DELAYED_LOG)[0]
-            pending = sum(1 for _ in index.rows(transaction, index.STATE + bytes([DELAYED_LOG])))
-        if count > pending:
-            self._rewrite([DELAYED_LOG])
-        self._empty_segments(end, progress or (lambda _done, _total: None))
+        with locked():
+            for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
+                self._trim(index.LOG_KEY.unpack(key)[1], index.LOG_ROW.unpack(value)[0])
+            end = segment_space.roll(self._engine)
+            with engine.reading, engine.snapshot() as transaction:
+                count = index.log_end(transaction, DELAYED_LOG)[0] - index.log_bounds(transaction, DELAYED_LOG)[0]
+                pending = sum(1 for _ in index.rows(transaction, index.STATE + bytes([DELAYED_LOG])))
+            if count > pending:
+                self._rewrite([DELAYED_LOG])
+            changed_logs.update(engine)
+        self._empty_segments(end, locked, progress or (lambda _done, _total: None))
         if engine.replica.id:
-            engine.decide(lambda _: [Append(CATALOG_LOG, catalog.batch_of([(FACT, end)]))], priority=Priority.FREEING)
-        self._finish(end, Deadline(PATIENCE_SECONDS))
+            with locked():
+                fact = FACT, max(end, progress_of(engine)[0])  # a later purge may have overtaken this one
+                engine.decide(lambda _: [Append(CATALOG_LOG, catalog.batch_of([fact]))], priority=Priority.FREEING)
+        deadline = Deadline(PATIENCE_SECONDS)
+        while True:
+            with locked():
+                if self._finish(end, is_last=deadline.passed()):
+                    break
+            clock.sleep(PAUSE_SECONDS)
         self.problems += map(DAMAGED_ORIGINAL.format, engine.current_location().damaged_originals())
 
     def follow(self) -> None:
-        """Do a replica's part."""
-        self._finish(progress_of(self._engine)[0], Deadline(0))
+        """Do a replica's part. Under CLEANER."""
+        self._finish(progress_of(self._engine)[0], is_last=True)
         for problem in self.problems:
             rarely.warning("%s is not purged yet: %s", self._engine.place.path, problem)
 
@@ -121,10 +134,9 @@ class Purge:
             if not segment_space.rewrite(self._engine, log_id, sum(segment_space.record_sizes(self._engine, log_id))):
                 raise _full()
 
-    def _empty_segments(self, end: int, progress: Progress) -> None:
+    def _empty_segments(self, end: int, locked: Locked, progress: Progress) -> None:
         """Move the live batches out of the segments before `end` that have removed records, the emptiest first."""
         engine = self._engine
-        changed_logs.update(engine)
         parts = [part for part in current_parts(engine.positions, engine.journal) if part.header.number < end]
         chosen: dict[int, int] = {}
         for done, part in enumerate(parts):
@@ -132,14 +144,16 @@ class Purge:
             live = self._live(part.header.number)
             if self._stored(part) != sum(size for log_id, size in live.items() if _has_records(log_id)):
                 chosen[part.header.number] = live.total()
-        self._rewrite({log_id for number in chosen for log_id in self._live(number) if log_id < FIRST_USER_LOG})
+        with locked():
+            self._rewrite({log_id for number in chosen for log_id in self._live(number) if log_id < FIRST_USER_LOG})
         for done, number in enumerate(sorted(chosen, key=chosen.__getitem__), 2 * len(parts) - len(chosen)):
             progress(done, 2 * len(parts))
-            self.freed += self._free()
-            if (size := self._live(number).total()) and not segment_space.relocate(engine, {number: size}):
-                raise _full()
+            clock.sleep(5 * MAX_SLEEP)  # so that a thread that polls the lock gets it
+            with locked():
+                self.freed += self._free()
+                if (size := self._live(number).total()) and not segment_space.relocate(engine, {number: size}):
+                    raise _full()
         progress(2 * len(parts), 2 * len(parts))
-        changed_logs.update(engine)
         if damaged := list(filter(self._live, chosen)):
             self.problems.append(f"segments {damaged} have damaged batches: run `kafkalite repair`, then purge again")
 
@@ -151,23 +165,22 @@ class Purge:
         return live
 
     def _stored(self, part: SegmentToCopy) -> int | None:
-        """Return the bytes of a segment's frames with users' records, live or dead; None if it is damaged."""
+        """Return the bytes of a segment's frames with users' records, live or dead; None if it is damaged or freed."""
         size, at, end = 0, part.header.start, segment.position_of(part.header.number, part.end)
-        for found in self._engine.journal.frames(at, part.header.checksum, end):
-            at = found.end
-            size += at - found.position if found.kind == frame.BATCH and _has_records(found.log_id) else 0
+        with suppress(CorruptRecordError):
+            for found in self._engine.journal.frames(at, part.header.checksum, end):
+                at = found.end
+                size += at - found.position if found.kind == frame.BATCH and _has_records(found.log_id) else 0
         return size if at == end else None
 
     # This replica's own files
 
-    def _finish(self, end: int, deadline: Deadline) -> None:
+    def _finish(self, end: int, *, is_last: bool) -> bool:
+        """Free the segments, and do step 5. Return False if some are retained, unless this attempt `is_last`."""
         engine, place = self._engine, self._engine.current_location()
         self.freed += self._free()
-        while (dead := segment_space.usage_before(engine, end).dead()) and not deadline.passed():
-            if engine.space.room(Priority.APPEND) < segment.FIRST_SIZE:  # an append may be waiting for CLEANER
-                break
-            clock.sleep(PAUSE_SECONDS)
-            self.freed += self._free()
+        if (dead := segment_space.usage_before(engine, end).dead()) and not is_last:
+            return False
         if needed := upload_state.retained(place, engine.journal.store_id, dict.fromkeys(dead, 0)):
             self.problems.append(
                 f"a continuous backup still needs segments {sorted(needed)}: purge again once it has uploaded them. "
@@ -189,6 +202,7 @@ class Purge:
             engine.locks.write.holding(
                 DEFAULT_TIMEOUT, engine.index.write, index.put_rows, [(PURGED, msgpack.packb(end))]
             )
+        return True
 
     def _erase_leftovers(self) -> None:
         """Zero the rest of each finished segment, and remove those that the index does not know. Under SPARE."""

@@ -94,22 +94,22 @@ class FreedSpace(NamedTuple):
 
 
 def worth_moving(
-    sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float, slack: int | None = None
+    sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float, *, is_short: bool = False
 ) -> set[int]:
     """Return the segments whose live batches should be copied, so that they can be freed: those with fewest live bytes
     first.
 
     These are the segments with almost no live data, and more as necessary until `min_live_ratio` of the disk space
     is live. One segment is not counted: the oldest one of a topic with a retention limit soon becomes free on its own.
-    With `slack`, that many bytes are not counted instead.
+    If space `is_short`, they are all segments below that ratio.
     """
     used = sum(sizes[number] for number in live)
-    slack = max(sizes.values(), default=0) if slack is None else slack
+    slack = max(sizes.values(), default=0)
     most = sum(live.values()) / min_live_ratio + slack if min_live_ratio else used
     chosen = set()
     for number in sorted(live, key=lambda number: live[number] / sizes[number]):
         share = live[number] / sizes[number]
-        if share >= min_live_ratio or (used <= most and share > NEGLIGIBLE_RATIO):
+        if share >= min_live_ratio or (used <= most and share > NEGLIGIBLE_RATIO and not is_short):
             break
         chosen.add(number)
         used -= sizes[number] - live[number]
@@ -215,7 +215,7 @@ def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = Fals
     usage, is_complete, postponed = usage_before(engine, end), True, set[int]()
     if not engine.is_following:
         ratio = max(SQUEEZED_LIVE_RATIO if is_short else 0, engine.settings()["cleaner_min_live_ratio"])
-        moving = worth_moving(usage.sizes, usage.live, ratio, engine.space.segment_limit() if is_short else None)
+        moving = worth_moving(usage.sizes, usage.live, ratio, is_short=is_short)
         if not evicts:
             postponed = engine.locks.retained(moving)  # moving their batches would only take more space
         if moving := moving - postponed:

@@ -384,9 +384,16 @@ class _Builder:
         self.tail, self.chain = self._header.start, self._header.checksum
 
     def add(self, commit: list[SalvagedBatch]) -> None:
-        """Append one commit, in a new segment if this one has no room."""
+        """Append one commit, in a new segment if this one has no room.
+
+        It is split if it is large, or has copies, of which a salvage joins any number. The new store appears at once.
+        """
         needed = sum(frame.padded_size(one.batch.size) for one in commit) + frame.HEADER_SIZE
         if segment.byte_of(self.tail) + needed > self._header.size:
+            if len(commit) > 1 and (needed > segment.FIRST_SIZE // 2 or any(one.flags for one in commit)):
+                for one in commit:
+                    self.add([one])
+                return
             self._roll(needed)
         buffers: list[bytes | memoryview] = []
         start, durable = self.tail, self._header.start

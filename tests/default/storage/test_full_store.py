@@ -10,7 +10,6 @@ import pytest
 import kafkalite
 from kafkalite import StoreFullError
 from kafkalite.api.store import engine_of
-from kafkalite.backup import Uploader, restore
 from kafkalite.config import MIB
 from kafkalite.storage.cleaner import key_deletion
 from kafkalite.storage.index import key_index
@@ -98,15 +97,16 @@ class Gateway:
         self.offline(damage_and_repair)
 
     def restore(self) -> None:
+        backup = pytest.importorskip("kafkalite.backup")
         url = self.path.with_name("bucket").as_uri()
-        with contextlib.closing(Uploader(self.store, url)) as uploader:
+        with contextlib.closing(backup.Uploader(self.store, url)) as uploader:
             uploader.sync()
             for _ in range(0 if "burst" in self.store.topics() else 250):  # the log is larger than the bound
                 self.readings.append(bytes(100_000))
                 self.store.topic("readings").append(self.readings[-1])
                 uploader.sync()
         self.path = self.path.with_stem("restored")
-        self.offline(lambda: restore(url, self.path))
+        self.offline(lambda: backup.restore(url, self.path))
 
     def repartition(self) -> None:
         is_full = "burst" in self.store.topics()
@@ -295,3 +295,53 @@ def test_an_append_evicts_the_segments_that_it_merges(open_store: OpenStore, pat
             topic.append(bytes(3000))
             if not number % 20:
                 store.admin.alter_offsets(f"g{number}", {("t", 0): number})
+
+
+def test_an_append_that_enlarges_the_index_again_is_refused(open_store: OpenStore, path: Path) -> None:
+    """Making room shrank the index, and the append enlarged it, forever."""
+    topic, key = open_store(path, max_store_bytes=BOUND, durability="none").topic("t", key_index=True), random.Random(1)
+    with bounded(path):
+        fill(lambda _: topic.append_many([VALUE[:100]] * 500, keys=[key.randbytes(36) for _ in range(500)]))
+
+
+def test_a_full_queue_of_failing_jobs_drains(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    jobs, dead = store.topic("jobs", delete_finished=True), store.topic("dead", retention_bytes=100_000)
+    count = fill(lambda _: jobs.append(VALUE[:20_000]))
+    with bounded(path), store.share_group("g", jobs, dead_letter=dead) as group:
+        for job in group.records(until="end"):
+            group.reject(job)
+    assert dead.end_offsets() == {0: count}
+
+
+def test_appends_make_room_between_the_steps_of_a_purge(open_store: OpenStore, path: Path) -> None:
+    store = open_store(path, max_store_bytes=BOUND, durability="none")
+    readings, users = store.topic("readings", retention_bytes=1), store.topic("users", key_index=True)
+    for number in range(30):
+        users.append(VALUE, key=b"ann")
+        if not number % 10:
+            users.append(b"a secret", key=b"bob")
+    users.delete_key(b"bob")
+
+    def append(_done: int, total: int) -> None:
+        for _ in range(30 if total > 2 else 0):  # the cleaning before counts the two logs
+            readings.append(VALUE * 2)
+
+    assert not store.compact(purge=True, progress=append).problems
+    assert readings.end_offsets()[0] * 2 * len(VALUE) > BOUND
+    assert [one.value for one in users.read()] == [VALUE] * 30
+    assert not any(b"a secret" in file.read_bytes() for file in journal_files(path))
+
+
+def test_a_vacuum_does_not_join_a_logs_copies_in_one_segment(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(path := tmp_path / "s.klite", max_store_bytes=2 * BOUND, durability="none")
+    for name in ("kept", "deleted") * 60:
+        store.topic(name).append(VALUE)
+    store.delete_topic("deleted")
+    store.compact(purge=True)
+    for _ in range(30):
+        store.topic("kept").append(VALUE)
+    store.close()
+    before, after, _ = kafkalite.vacuum(path)
+    assert after < before
+    assert {one.size for one in engine_of(open_store(path)).journal.segments.extents()} == {FIRST_SIZE}

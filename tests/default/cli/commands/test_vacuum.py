@@ -16,7 +16,7 @@ def test_the_length_before_and_after_is_printed(tmp_path: Path) -> None:
     before = path.stat().st_size
     result = CliRunner().invoke(cli, ["vacuum", str(path), "--json"])
     assert (result.exit_code, result.stderr) == (0, "")
-    assert json.loads(result.stdout) == {"bytes_before": before, "bytes_after": path.stat().st_size}
+    assert json.loads(result.stdout) == {"bytes_before": before, "bytes_after": path.stat().st_size, "problems": []}
     assert "before" in CliRunner().invoke(cli, ["vacuum", str(path)]).stdout
     with kafkalite.connect(path) as store:
         assert [record.value for record in store.topic("t").read()] == [b"1"]

@@ -10,7 +10,6 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.backup import Uploader, restore
 from kafkalite.common.operation import Append
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFullError
 from kafkalite.formats.records import compression, kafka_v2
@@ -410,14 +409,15 @@ def test_expired_superseded_and_finished_records_survive(path: Path, manual_cloc
         store.topic("table", cleanup_policy="compact").append_many([b"superseded", b"latest"], keys=[b"k", b"k"])
         store.topic("jobs", delete_finished=True).append(b"finished")
         store.admin.alter_offsets("g", {("jobs", 0): 1})
-        with contextlib.closing(Uploader(store, url)) as uploader:
+        backup = pytest.importorskip("kafkalite.backup")
+        with contextlib.closing(backup.Uploader(store, url)) as uploader:
             uploader.sync()
         index_path = engine_of(store).place.index
     manual_clock.advance(HOUR)
     if action == "check":
         assert kafkalite.check(path, progress=run_background_tasks).ok
     elif action == "restore":
-        restore(url, path := path.with_stem("restored"), progress=run_background_tasks)
+        backup.restore(url, path := path.with_stem("restored"), progress=run_background_tasks)
     else:
         index_path.unlink()
         for file in journal_files(path) if action.endswith("journal") else ():

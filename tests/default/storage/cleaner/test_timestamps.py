@@ -10,7 +10,6 @@ import pytest
 import kafkalite
 from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
-from kafkalite.server.logs.partition_log import GREATEST_TIMESTAMP, PartitionLogs
 from kafkalite.storage.cleaner import published, timestamps
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
@@ -56,7 +55,8 @@ def fill(store: Store, *, shares_batch: bool = False) -> Topic[Any, Any]:
 def verify(store: Store) -> None:
     engine = engine_of(store)
     for _ in ("before a cleaning", "after it"):
-        assert PartitionLogs(engine).list_offset(engine.topic("t"), 0, GREATEST_TIMESTAMP)[:2] == (5, 90)
+        logs = pytest.importorskip("kafkalite.server.logs.partition_log")
+        assert logs.PartitionLogs(engine).list_offset(engine.topic("t"), 0, logs.GREATEST_TIMESTAMP)[:2] == (5, 90)
         assert store.check().problems == []
         cleaner_of(engine).clean()
     assert max(row.max_timestamp for row in published.forward(engine, LOG)) == 90

@@ -50,7 +50,7 @@ def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
     before = make(path)
     assert before > 3_000_000
     report = kafkalite.vacuum(path)
-    assert report == (before, path.stat().st_size)
+    assert report == (before, path.stat().st_size, ())
     assert report.bytes_after < before / 2
     verify_store(path)
     assert {one.name for one in tmp_path.iterdir()} <= {
@@ -114,7 +114,7 @@ def test_a_file_does_not_get_longer(tmp_path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"a")
     before = path.stat().st_size
-    assert kafkalite.vacuum(path) == (before, before)
+    assert kafkalite.vacuum(path) == (before, before, ())
     with kafkalite.connect(path) as store:
         assert store.check().ok
         assert values(store) == [b"a"]
@@ -140,7 +140,7 @@ def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) ->
 
     make(tmp_path / "s")
     before = length()
-    assert kafkalite.vacuum(tmp_path / "s") == (before, length())
+    assert kafkalite.vacuum(tmp_path / "s") == (before, length(), ())
     verify_store(tmp_path / "s")
 
 
