@@ -75,7 +75,7 @@ from kafkalite.storage.repair.damaged_files import (
     is_empty,
     read_superblock,
 )
-from kafkalite.storage.repair.lost_outcomes import LostOutcomes, Outcomes, SalvagedBatch
+from kafkalite.storage.repair.lost_outcomes import LostOutcomes, Outcomes, Remnant, Remnants, SalvagedBatch, remnant_of
 
 NO_LIMIT: Final = 1 << 64
 """Greater than every position."""
@@ -219,6 +219,7 @@ class Salvage:
         self._pending_facts: list[tuple[Envelope, bytes]] = []
         self._latest: dict[int, int] = {}
         self._claimed: dict[int, int] = {}
+        self._remnants: Remnants = {}
         self._epochs = self._firsts_of_eras()
         self._limit = self._known_durable_end(sealed_at)
         self.has_lost_deletions = False
@@ -410,6 +411,7 @@ class Salvage:
             )
             with contextlib.suppress(CorruptRecordError):
                 self._trust_header(found.log_id, parse(found.batch))
+                self._keep_remnant(found.log_id, parse(found.batch))
             return None
         if found.flags & frame.RELOCATED:
             return []
@@ -496,6 +498,8 @@ class Salvage:
             commits.append(bool(flags & frame.COMMIT))
             at += frame.padded_size(length)
         is_explained = at in (end, end - frame.HEADER_SIZE)  # the segment's END may be in it
+        for log_id, envelope, _ in claims if is_explained else ():
+            self._keep_remnant(log_id, envelope)
         trusted = [self._trust_header(*claim) for claim in claims]
         if not (is_explained and all(trusted)):
             self.has_unknown_losses = True
@@ -511,6 +515,25 @@ class Salvage:
             return False
         self._claimed[log_id] = envelope.last_offset + 1
         return True
+
+    def _keep_remnant(self, log_id: int, header: Envelope) -> None:
+        self._remnants.setdefault((log_id, header.base_offset), set()).add(remnant_of(header, header.batch_length + 12))
+
+    def lost_after(self, log_id: int, offset: int, end: int | None) -> Iterator[Remnant | None]:
+        """Yield a log's lost batches between two offsets, after `closing()`; None where they are not known.
+
+        Without `end`, the last one is None: the log may have been longer.
+        """
+        lost = self.lost[bisect_left(self.lost, (log_id, offset)) : bisect_left(self.lost, (log_id, end or NO_LIMIT))]
+        for gap in lost if end else [*lost, Lost(log_id, self.ends[log_id], NO_LIMIT)]:
+            at = gap.first
+            while at <= gap.last:
+                remnant, *others = self._remnants.get((log_id, at), {None})
+                if remnant is None or others or remnant.end > gap.last + 1:
+                    yield None
+                    return
+                yield remnant
+                at = remnant.end
 
     # The catalog
 
@@ -639,7 +662,11 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
         first, lost = Salvage(place), LostOutcomes()
         for commit in first.commits():
             lost.add(commit)
-        salvage.outcomes = lost.found(first.owner_of)
+        for commit in first.closing():
+            lost.add(commit)
+        if first.has_unknown_losses:
+            lost.miss_states(NO_LIMIT)
+        salvage.outcomes = lost.found(first.owner_of, first.lost_after)
     return salvage
 
 
