@@ -197,8 +197,9 @@ class Space:
         if is_too_long or largest > 2 * self.segment_limit() or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"
         return StoreFullError(
-            f"{place.path} is full: it uses {self.used_bytes()} bytes, and max_store_bytes={bound} leaves no room for "
-            f"{size or 'any'} more beside its reserve: {fix}, or raise the limit, then try again"
+            f"{place.path} is full: it uses {self.used_bytes()} bytes, {length} of them for its index, and "
+            f"max_store_bytes={bound} leaves no room for {size or 'any'} more beside its reserve: {fix}, or raise the "
+            "limit, then try again"
         )
 
 
