@@ -24,7 +24,7 @@ from click.exceptions import Exit
 from rich.console import Console
 from rich.text import Text
 
-from kafkalite import KafkaliteError, __version__
+from kafkalite import KafkaliteError, __version__, accelerator
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
 from kafkalite.log import printable
@@ -177,7 +177,7 @@ COMMANDS = {
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )
-@click.version_option(__version__, message="kafkalite %(version)s")
+@click.version_option(__version__, message=f"kafkalite %(version)s ({accelerator.description})")
 def cli() -> None:
     """The SQLite of Kafka: topics in one file, for any number of processes.
 

@@ -22,7 +22,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "errors scalars version",
+    "accelerator errors scalars version",
     "model log stats",
     "config extras interpreter",
     "formats",
@@ -138,6 +138,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
+        "accelerator": "reads KAFKALITE_PURE_PYTHON",
         "system.disk": "files, maps and locks for all other modules",
         "system.descriptors": "keeps files away from descriptors 0 to 2",
         "system.platform": "the type of a file's status",
@@ -373,7 +374,7 @@ class _Checker:
             target, rest = PACKAGE, name
         package, other = package_of(module), package_of(target)
         if package == other:
-            if is_loaded or package not in MUTUAL_TYPES:
+            if target != module and (is_loaded or package not in MUTUAL_TYPES):  # a C module counts as its package
                 self.imports[module].add(target)
             return None
         if rest.startswith("_") and not rest.endswith("__"):

@@ -124,7 +124,7 @@ def test_the_wheel_has_the_package_with_its_data_and_no_tests(dist: Path) -> Non
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = [*PACKAGE.rglob("*.py"), *(PACKAGE / "console" / "static").iterdir(), PACKAGE / "py.typed"]
-    expected += [PACKAGE / "formats" / "records" / name for name in ("_v2_scan.pyi", "_v2_scan.abi3.so")]
+    expected += [PACKAGE / "accelerator" / name for name in ("_c.pyi", "_c.abi3.so")]
     expected.append(PACKAGE / "pyinstaller" / "rthooks.dat")
     assert names == {path.relative_to(ROOT).as_posix() for path in expected}
     assert "-cp311-abi3-" in wheel.name

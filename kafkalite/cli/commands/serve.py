@@ -12,6 +12,7 @@ from rich.live import Live
 from rich.text import Text
 
 import kafkalite
+from kafkalite import accelerator
 from kafkalite.api.connect import MEMORY
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
@@ -26,7 +27,6 @@ from kafkalite.cli.service import (
     super_users_of,
 )
 from kafkalite.config import resolved
-from kafkalite.formats.records.kafka_v2 import HAS_C_CHECK
 from kafkalite.server.configs import find_setting
 from kafkalite.server.http.probe import Probe
 from kafkalite.server.server import tls_of
@@ -145,7 +145,7 @@ def serve(
             stack.enter_context(runner_class(stack.enter_context(connect(store))))
         try:
             if server is not None:
-                check = "records are checked in C" if HAS_C_CHECK else PYTHON_CHECK
+                check = "records are checked in C" if accelerator.is_enabled else PYTHON_CHECK
                 output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
             output.print_json(ready | {"metrics": metrics_url})
             _watch(server, log_screen())

@@ -25,6 +25,7 @@ from itertools import repeat
 from operator import lt
 from typing import Final, NamedTuple, NoReturn
 
+from kafkalite import accelerator
 from kafkalite.errors import CorruptRecordError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.budget import UNLIMITED, Budget
@@ -40,13 +41,6 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.formats.records.limits import ENTRIES_PER_BYTE, MAX_COMPRESSED_ENTRIES, MIN_HEADER_SIZE
 from kafkalite.formats.records.native import NO_HEADERS, TOO_MANY_ENTRIES, Columns, HeaderTuple, decode_with
-
-try:
-    from kafkalite.formats.records._v2_scan import scan
-except ImportError:  # the package was installed without a C compiler
-    HAS_C_CHECK = False
-else:
-    HAS_C_CHECK = True
 
 MAX_HEADERS: Final = 100_000
 """Maximum number of headers in a client's record."""
@@ -197,7 +191,7 @@ class Checked(NamedTuple):
 
 
 def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, budget: Budget | None = None) -> Checked:
-    """Check that `decode` can decode a client's batch: in C if `HAS_C_CHECK`, and otherwise at half its cost.
+    """Check that `decode` can decode a client's batch: in C if it is enabled, and otherwise at half its cost.
 
     Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `max_bytes`, or the
     budget is used up.
@@ -211,7 +205,7 @@ def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, bu
         payload = compression.decompress(codec, batch.payload, max_bytes)
         budget.decompressed_bytes += charged and charged - len(payload)
         base_timestamp = FIELDS.unpack(batch.fields)[2]
-        checked = _check_in_c(payload, batch.count, base_timestamp, budget) if HAS_C_CHECK else None
+        checked = _check_in_c(payload, batch.count, base_timestamp, budget) if accelerator.is_enabled else None
         return checked or _check(bytes(payload), batch.count, base_timestamp, budget)
     except RecordTooLargeError:
         raise
@@ -236,7 +230,7 @@ def _spend(budget: Budget, entries: int) -> None:
 
 def _check_in_c(data: bytes | memoryview, count: int, base_timestamp: int, budget: Budget) -> Checked | None:
     """Return what `_check` returns for a valid batch. For any other, return None, so that `_check` says why."""
-    found = scan(data, count, MAX_HEADERS) if count <= budget.entries else None
+    found = accelerator.c.scan(data, count, MAX_HEADERS) if count <= budget.entries else None
     if found is None:
         return None
     have_keys, min_delta, max_delta, headers = found

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite import accelerator
 
 HOME = Path(kafkalite.__file__).parent.parent
 
@@ -31,7 +32,21 @@ def without(module: str) -> subprocess.CompletedProcess[str]:
 
 def test_module_runs_as_the_command_does() -> None:
     done = python("-m", "kafkalite", "--version")
-    assert (done.returncode, done.stdout, done.stderr) == (0, f"kafkalite {kafkalite.__version__}\n", "")
+    expected = f"kafkalite {kafkalite.__version__} ({accelerator.description})\n"
+    assert (done.returncode, done.stdout, done.stderr) == (0, expected, "")
+
+
+@pytest.mark.parametrize(
+    ("setup", "reason"),
+    [
+        ("os.environ['KAFKALITE_PURE_PYTHON'] = '1'", "KAFKALITE_PURE_PYTHON is set"),
+        ("os.environ['KAFKALITE_PURE_PYTHON'] = '0'; sys.modules['kafkalite.accelerator._c'] = None", "was not built"),
+    ],
+)
+def test_the_version_says_why_the_accelerator_is_off(setup: str, reason: str) -> None:
+    done = python("-c", f"import os, sys; {setup}; import kafkalite.__main__ as m; m.main()", "--version")
+    assert "(pure Python: " in done.stdout
+    assert reason in done.stdout
 
 
 @pytest.mark.parametrize("package", ["click", "rich_click", "rich"])

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite import accelerator
 from kafkalite.errors import RecordTooLargeError
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.budget import Budget
@@ -69,11 +70,11 @@ def compare(seed: int, cases: int) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not kafka_v2.HAS_C_CHECK, reason="the C module was not built")
+@pytest.mark.skipif(not accelerator.is_enabled, reason="the C module was not built")
 def test_both_versions_accept_the_same_batches() -> None:
     assert 200 < compare(1, 1500) < 1000
 
 
 def test_both_versions_refuse_a_batch_without_records() -> None:
     assert outcome(kafka_v2._check, b"", 0, 10) is None
-    assert not kafka_v2.HAS_C_CHECK or outcome(kafka_v2._check_in_c, b"", 0, 10) is None
+    assert not accelerator.is_enabled or outcome(kafka_v2._check_in_c, b"", 0, 10) is None

@@ -3,11 +3,7 @@
  * scan() only ever accepts or declines. Whatever it declines goes to the Python version, which is the reference and
  * writes the error messages. The format is described in kafka_v2.py.
  */
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000
-#include <Python.h>
-#include <stdbool.h>
-#include <stdint.h>
+#include "accelerator.h"
 
 typedef struct {
     const unsigned char *next;
@@ -119,23 +115,10 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     }
     PyBuffer_Release(&data);
     if (!is_valid)
-        return Py_NewRef(Py_None);
+        return decline(CHECKS);
+    accepted[CHECKS]++;
     return Py_BuildValue("NLLK", PyBool_FromLong(summary.have_keys), (long long)summary.min_delta,
                          (long long)summary.max_delta, (unsigned long long)summary.headers);
 }
 
-static PyMethodDef methods[] = {
-    {"scan", scan, METH_VARARGS, "See _v2_scan.pyi."},
-    {NULL, NULL, 0, NULL},
-};
-
-static struct PyModuleDef definition = {
-    .m_base = PyModuleDef_HEAD_INIT,
-    .m_name = "_v2_scan",
-    .m_methods = methods,
-};
-
-PyMODINIT_FUNC PyInit__v2_scan(void)
-{
-    return PyModuleDef_Init(&definition);
-}
+PyMethodDef kafka_v2_functions[] = {{"scan", scan, METH_VARARGS, "See _c.pyi."}, {0}};

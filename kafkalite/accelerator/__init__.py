@@ -1,0 +1,22 @@
+"""The optional C module, which handles the common case of a few frequent calls (PEP 399).
+
+Python is the reference, and is complete without it. A function of `c` either does what its Python counterpart would,
+or *declines* before it has changed anything. It writes no error message, and links no library. `_c.pyi` describes the
+functions.
+
+`KAFKALITE_PURE_PYTHON=1` turns the module off.
+"""
+
+import os
+
+is_enabled = os.environ.get("KAFKALITE_PURE_PYTHON", "0") in ("", "0")
+"""Whether `c` may be used. A store handle keeps the value that it was opened with."""
+description = "with the C accelerator" if is_enabled else "pure Python: KAFKALITE_PURE_PYTHON is set"
+
+if is_enabled:
+    try:
+        import kafkalite.accelerator._c as c
+    except ImportError:
+        is_enabled, description = False, "pure Python: the C accelerator was not built"
+
+__all__ = ["c", "description", "is_enabled"]
