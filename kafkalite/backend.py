@@ -74,7 +74,7 @@ class KeyRange(NamedTuple):
 
     key: bytes
     partition_of: Callable[[bytes], int]
-    """Called with a current topic."""
+    """The topic is current at its last call."""
     start: int | None = None
     """None for the log start offset."""
     end: int | None = None
@@ -706,6 +706,10 @@ class Backend(Protocol):
 
     def table_reader(self, source: Source) -> Reader:
         """Return a reader of the latest record of each key, without tombstones."""
+
+    @property
+    def try_lookup(self) -> Callable[[TopicState, int, int, bytes], tuple[Any, ...] | None] | None:
+        """`Engine.try_lookup`, which handles the common case of `get`, if the backend has it."""
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
         """Return the latest record of a key, unless it is a tombstone. Call `partition_of` with a current topic."""

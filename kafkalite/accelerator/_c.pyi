@@ -1,6 +1,51 @@
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
 # How often each kind of call was accepted and declined in this process.
 def counts() -> dict[str, tuple[int, int]]: ...
 
 # Returns whether all records have keys, the least and the greatest timestamp delta, and the number of headers.
 # Returns None unless the data is exactly `count` valid records, each with at most `max_headers` headers.
 def scan(data: bytes | memoryview, count: int, max_headers: int, /) -> tuple[bool, int, int, int] | None: ...
+
+# Reads. A `*_type` must be a NamedTuple class. Errors of LMDB and of the journal pass through.
+
+# `Snapshot.published_batches`.
+def find_batches(
+    row_type: type, transaction: object, published: int, log_id: int, offset: int, last: int, max_rows: int,
+    max_bytes: int, /,
+) -> list[Any] | None: ...  # fmt: skip
+
+# The first batches of `log_reader.read_run`, up to the one that reaches `max_bytes`.
+def read_batches(
+    journal: object, log_id: int, rows: Sequence[object], end: int, max_length: int, max_bytes: int, /
+) -> list[bytes] | None: ...
+
+# The loop of `runs.extend`: adds `batch`, and then the later ones, to the columns. Returns the first batch that it did
+# not add, if any, and the new values of the last four arguments. The counter "runs" counts these batches.
+def extend_run(
+    columns: tuple[Any, ...], later: Iterator[bytes | memoryview], get_decompress: Callable[[], object],
+    leader_epoch: int, attributes: int, max_batch_bytes: int, batch: bytes | memoryview, last: int, room: int,
+    stored: int, count: int, /,
+) -> tuple[Any, int, int, int, int]: ...  # fmt: skip
+
+# `table._find`, if the catalog has this epoch and the records are published. Returns their locations, the start and the
+# end of the rest, and the journal's tail if that is not published, or else 0.
+def find_key(
+    transaction: object, flush_words: memoryview, epoch: int, log_id: int, token: bytes, start: int | None,
+    end: int | None, last: int | None, is_all: bool, max_records: int, /,
+) -> tuple[bytes, int, int, int] | None: ...  # fmt: skip
+
+# `table._read`, unless that uses up the budget. Returns the records, the start of the rest, and the bytes and entries
+# to charge.
+def read_key(
+    fetched_type: type, columns_type: type, get_decompress: Callable[[], object], journal: object, log_id: int,
+    locations: bytes, start: int, source: object, partition: int, page_bytes: int, max_bytes: float,
+    max_entries: float, /,
+) -> tuple[list[Any], int, int, int] | None: ...  # fmt: skip
+
+# Both steps for the last record of a key. Returns it, or None for none or a tombstone, and the tail as above.
+def get_record(
+    transaction: object, flush_words: memoryview, epoch: int, log_id: int, token: bytes, journal: object,
+    get_decompress: Callable[[], object], record_type: type, topic: str, partition: int, /,
+) -> tuple[Any, int] | None: ...  # fmt: skip

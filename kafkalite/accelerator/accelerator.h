@@ -38,6 +38,7 @@ static inline void store64(uint8_t *at, uint64_t number)
 
 /* The names of attributes and methods, as interned strings: `names.get`. */
 #define NAMES(X) \
+    X(_changes) X(_checked) X(last) \
     X(abort) X(cursor) X(get) X(item) X(next) X(prev) X(set_range)
 
 #define NAME_FIELD(name) PyObject *name;
@@ -52,5 +53,9 @@ PyObject *decline(enum Counter counter);
 bool has_arguments(Py_ssize_t count, Py_ssize_t expected);
 bool xxh3(const uint8_t *data, size_t size, uint64_t seed, uint64_t *digest);
 
+/* kafka_v2.c */
+bool is_utf8(const unsigned char *text, int64_t length);
+
 /* The functions of each file. */
+extern PyMethodDef decoder_functions[], frame_reader_functions[], index_reader_functions[], key_reader_functions[];
 extern PyMethodDef kafka_v2_functions[];

@@ -44,7 +44,7 @@ static inline bool skip_bytes(Reader *reader, int64_t *length)
     return true;
 }
 
-static bool is_utf8(const unsigned char *text, int64_t length)
+bool is_utf8(const unsigned char *text, int64_t length)
 {
     unsigned char bits = 0;
     for (int64_t index = 0; index < length; index++)

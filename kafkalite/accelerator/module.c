@@ -48,7 +48,8 @@ PyMODINIT_FUNC PyInit__c(void)
     xxh3_function = xxhash ? PyObject_GetAttrString(xxhash, "xxh3_64_intdigest") : NULL;
     Py_XDECREF(xxhash);
     PyObject *module = xxh3_function ? PyModule_Create(&definition) : NULL;
-    PyMethodDef *files[] = {kafka_v2_functions};
+    PyMethodDef *files[] = {decoder_functions, frame_reader_functions, index_reader_functions, key_reader_functions,
+                            kafka_v2_functions};
     for (size_t index = 0; module && index < sizeof files / sizeof *files; index++)
         if (PyModule_AddFunctions(module, files[index]) < 0)
             Py_CLEAR(module);

@@ -3,6 +3,8 @@
 Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread.
 """
 
+import asyncio
+import itertools
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
@@ -20,6 +22,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.scalars import accepts_numpy
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.threads import MAINTENANCE
 from kafkalite.system.loop.waiting import nothing_yet
@@ -29,6 +32,10 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+LOOKUPS_PER_YIELD = 16
+_lookups = itertools.count()
+_try_get = lifecycle.call(sync.Topic._try_get)
 
 
 @accepts_numpy
@@ -250,6 +257,10 @@ class Topic(Generic[K, V]):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.check_open()
+        if not next(_lookups) % LOOKUPS_PER_YIELD:  # a loop that polls a key must not starve other tasks
+            await asyncio.sleep(0)
+        if self._context.can_read_now() and (found := _try_get(self._sync, key, partition)):
+            return found[0]
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
 
     def items(self) -> AsyncIterator[Record[K, V]]:

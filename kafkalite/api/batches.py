@@ -8,11 +8,11 @@ continues after what could not be read.
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from typing import Any, Final, Generic, Literal, TypeVar, overload
 
 from kafkalite.api.handle import Owner
-from kafkalite.backend import Fetched, Reader
+from kafkalite.backend import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import Record
@@ -102,7 +102,7 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
             self.values,
             self.headers,
         )
-        return map(_new, repeat(Record), rows)
+        return starmap(_new, zip(repeat(Record), rows))  # noqa: RUF058  (unlike `map`, it reuses the arguments)
 
 
 def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
@@ -133,15 +133,18 @@ class PerRecordDecoder(Iterator[Record[Any, Any]]):
         self._places = iter(range(len(fetched.columns.values)))
 
     def __next__(self) -> Record[Any, Any]:
-        number = next(self._places)
         source = self._source
-        raw = _raw(source.topic.name, self._partition, self._columns, number)
-        try:
-            return raw._replace(key=source.key.deserialize(raw.key), value=source.value.deserialize(raw.value))
-        except DeserializationError as error:
-            raise DeserializationError(
-                f"topic {raw.topic!r}, partition {raw.partition}, offset {raw.offset}: {error}", raw
-            ) from error
+        return deserialized(source, _raw(source.topic.name, self._partition, self._columns, next(self._places)))
+
+
+def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
+    """Deserialize one record. Raises a `DeserializationError` that names it."""
+    topic, partition, offset, timestamp_ms, key, value, headers = raw
+    try:
+        key, value = source.key.deserialize(key), source.value.deserialize(value)
+    except DeserializationError as error:
+        raise DeserializationError(f"topic {topic!r}, partition {partition}, offset {offset}: {error}", raw) from error
+    return tuple.__new__(Record, (topic, partition, offset, timestamp_ms, key, value, headers))
 
 
 def _raw(topic: str, partition: int, columns: Columns, number: int) -> Record[Any, Any]:

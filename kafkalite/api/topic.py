@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import config as config_table
-from kafkalite.api.batches import Batches, RecordBatch, decode_records
+from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail, plural
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
@@ -73,6 +73,8 @@ class Topic(Generic[K, V]):
         self.name = state.name
         self.key_serde = key
         self.value_serde = value
+        self._try_lookup = self._backend.try_lookup
+        self._topic_source = Source(state, key, value)
         self._encoder: TopicEncoder[K, V] = TopicEncoder(state, key, value, partial(_current, self._backend))
 
     def __repr__(self) -> str:
@@ -480,13 +482,29 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
+        found = self._try_get(key, partition)
+        return self._get(key, partition) if found is None else found[0]
+
+    def _try_get(self, key: K, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
+        """The common case of `get`, which waits for no flush. The first item is the result; None means: use `_get`."""
+        if self._try_lookup is None or self._handle.is_closed or not (partition is None or type(partition) is int):
+            return None
+        state, epoch, raw_key = self._state, self._state.epoch, self._encoder.raw_key(key)
+        if partition is None:
+            partition = self._encoder.partition_of(raw_key) if len(state.log_ids) > 1 else 0
+        found = self._try_lookup(state, epoch, partition, raw_key)
+        if found is None or found[0] is None or (self.key_serde.is_identity and self.value_serde.is_identity):
+            return found
+        return (deserialized(self._topic_source, found[0]),)
+
+    def _get(self, key: K, partition: int | None) -> Record[K, V] | None:
         self._handle.check_open()
         encoder = self._encoder
         raw_key = encoder.raw_key(key)
         if partition is not None:
             encoder.check_partition(partition)
         partition_of = encoder.partition_of if partition is None else lambda _: partition
-        found = self._backend.get(self._topic_source(), raw_key, partition_of)
+        found = self._backend.get(self._topic_source, raw_key, partition_of)
         return None if found is None else next(decode_records(found))
 
     def items(self) -> Iterator[Record[K, V]]:
@@ -502,14 +520,11 @@ class Topic(Generic[K, V]):
             TopicSettingsError: The topic has no key index.
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
-        return Batches[K, V](self._table_reader(), self._store).records()
+        return Batches(self._table_reader(), self._store).records()
 
     def _table_reader(self) -> Reader:
         self._handle.check_open()
-        return self._backend.table_reader(self._topic_source())
-
-    def _topic_source(self) -> Source:
-        return Source(self._state, self.key_serde, self.value_serde)
+        return self._backend.table_reader(self._topic_source)
 
     def read(
         self,
@@ -545,7 +560,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches[K, V](self._reader(partition, key, start, until), self._store, timeout).records()
+        return Batches(self._reader(partition, key, start, until), self._store, timeout).records()
 
     def batches(
         self,
@@ -603,7 +618,7 @@ class Topic(Generic[K, V]):
         if self._state.settings["key_index"]:
             wanted = KeyRange(self._encoder.raw_key(key), self._encoder.partition_of, start, None, last)
             try:
-                return KeyReader(self._backend, self._topic_source(), wanted)
+                return KeyReader(self._backend, self._topic_source, wanted)
             except TopicSettingsError:  # the index was turned off
                 return None
         return None
@@ -658,14 +673,14 @@ class Topic(Generic[K, V]):
             ConfigError: `n` is negative or not an integer.
         """
         _check_tail(n)
-        return Tail(Batches[K, V](self._tail_reader(n, key), self._store).records())
+        return Tail(Batches(self._tail_reader(n, key), self._store).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
             self._current_state()
         if key is not None and (found := self._history(key, None, n)):
             return found
-        source = self._topic_source()._replace(only_key=None if key is None else self._encoder.raw_key(key))
+        source = self._topic_source._replace(only_key=None if key is None else self._encoder.raw_key(key))
         ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))
         return self._backend.reader([source._replace(ranges=list(ranges.values()))], follow=False, wait=None)
 

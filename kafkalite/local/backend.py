@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from kafkalite import accelerator
 from kafkalite.backend import (
     MAX_UNUSED_CLAIMS,
     Backend,
@@ -83,6 +84,7 @@ class LocalBackend:
 
     def __init__(self, engine: Engine, *, read_only: bool = False, is_private: bool = False) -> None:
         self.identity = self._engine = engine
+        self.try_lookup = engine.try_lookup if accelerator.is_enabled else None
         self.topics = LocalTopics(engine)
         self.admin = LocalAdmin(engine)
         self._read_only = read_only

@@ -88,6 +88,7 @@ class RemoteBackend:
     """A `Backend` on a Kafka cluster. That may be a kafkalite server or a replicated store."""
 
     is_remote = True
+    try_lookup = None
 
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:
         server = connection if cluster.is_kafkalite else None

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple
 
 import lmdb
 
-from kafkalite import config
+from kafkalite import accelerator, config
 from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
 from kafkalite.errors import (
@@ -35,12 +35,15 @@ from kafkalite.errors import (
     StoreSettingsError,
     UnknownTopicError,
 )
+from kafkalite.formats.records.budget import current_budget
+from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
+from kafkalite.model import Record
 from kafkalite.storage import catalog, opening, space
 from kafkalite.storage.allocator import Allocator
 from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsSpace, Trim
 from kafkalite.storage.flush import Flusher
-from kafkalite.storage.index import checkpoint, index
+from kafkalite.storage.index import checkpoint, index, key_index
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import Place, resolve
@@ -510,6 +513,37 @@ class Engine:
             if positions.published < positions.tail:
                 self._publish_later(positions.tail)
             return function(Snapshot(transaction, positions), *args)
+
+    def try_lookup(
+        self, topic: TopicState, epoch: int, partition: int, key: bytes, page: tuple[Any, ...] = ()
+    ) -> tuple[Any, ...] | None:
+        """A short form of `read`, for the accelerator's `get_record`, or with the arguments of a `page`, `find_key`.
+
+        Read the topic's `epoch` before you choose the partition. Returns None if the lookup is left to Python.
+        """
+        is_usable = accelerator.is_enabled and self.is_open and not self._needs_reopening
+        if not (is_usable and topic.settings["key_index"] and 0 <= partition < len(topic.log_ids)):
+            return None
+        opened, flushes, log_id = self.index, self._opened.page.flush_words, topic.log_ids[partition]
+        token = key if len(key) <= key_index.MAX_KEY_BYTES else key_index.long_token(key)
+        with opened.reading, opened.snapshot() as transaction:
+            if self._schedule_changes[0] != self._known_schedule_changes:
+                self._on_schedule_change()
+            try:
+                if page:
+                    found: Any = accelerator.c.find_key(transaction, flushes, epoch, log_id, token, *page)
+                elif current_budget() is not None:  # only a page is charged to it
+                    return None
+                else:
+                    found = accelerator.c.get_record(
+                        transaction, flushes, epoch, log_id, token, self.journal, zstd_decompress_function, Record,
+                        topic.name, partition,
+                    )  # fmt: skip
+            except CorruptRecordError:  # perhaps the batch has moved
+                return None
+            if found and found[-1]:
+                self._publish_later(found[-1])
+        return found  # type: ignore[no-any-return]
 
     def positions(self) -> Positions:
         """Return the journal's current positions; raises `ClosedError`."""

@@ -11,6 +11,7 @@ from operator import methodcaller
 
 import lmdb
 
+from kafkalite import accelerator
 from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
@@ -99,6 +100,23 @@ class Snapshot:
     def batches(self, log_id: int, offset: int) -> Iterator[BatchRow]:
         """Yield a log's batches in order, starting with the first whose last offset is at or after `offset`."""
         return index.batches(self.lmdb_transaction, log_id, offset)
+
+    def published_batches(self, log_id: int, offset: int, last: int, max_rows: int, max_bytes: int) -> list[BatchRow]:
+        """Return the first published `batches`, up to the one that reaches the offset `last`, or a limit."""
+        published, wanted = self.positions.published, (log_id, offset, last, max_rows, max_bytes)
+        is_accelerated = accelerator.is_enabled and offset >= 0 and max(wanted) <= index.OFFSET_MAX
+        rows = (
+            accelerator.c.find_batches(BatchRow, self.lmdb_transaction, published, *wanted) if is_accelerated else None
+        )
+        if rows is None:
+            rows = []
+            for row in islice(self.batches(log_id, offset), max_rows):
+                if row.position >= published and not row.is_copy:
+                    break
+                rows.append(row)
+                if (max_bytes := max_bytes - row.length) <= 0 or row.last_offset >= last:
+                    break
+        return rows
 
     def batches_backward(self, log_id: int) -> Iterator[BatchRow]:
         """Yield a log's batches, from the last to the first."""

@@ -84,7 +84,7 @@ class SharedPage:
         """By log id modulo its size: 1 while a reader sleeps, perhaps on that log."""
         self._holders = memoryview(self._map)[_HOLDERS : _HOLDERS + 4 * LOCKS].cast("I")
         self.lock_file = self._words(_LOCK_FILE, 1)
-        self._flush = self._words(_FLUSH, 7)
+        self.flush_words = self._flush = self._words(_FLUSH, 7)
         self.flush_count = self._flush[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
         self.schedule_changes = self._words(_SCHEDULE, 1)

@@ -32,6 +32,7 @@ from eventsourcing.domain import Aggregate, event
 
 import kafkalite
 from examples.flights.flights import HEADER, Flight, read_flights
+from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from tests.benchmarks import report
 
@@ -56,6 +57,7 @@ SCHEMA: Final = """
 INSERT: Final = "INSERT INTO events (timestamp_ms, key, value) VALUES (?, ?, ?)"
 SCAN: Final = "SELECT * FROM events ORDER BY id"
 BY_KEY: Final = "SELECT * FROM events WHERE key = ? ORDER BY id"
+LATEST: Final = f"{BY_KEY} DESC LIMIT 1"
 
 Topic = kafkalite.Topic[bytes, Any]
 
@@ -78,8 +80,8 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
-            f"Python {platform.python_version()}; kafkalite {kafkalite.__version__}, SQLite {sqlite3.sqlite_version}, "
-            f"eventsourcing {version('eventsourcing')}. {self.description}"
+            f"Python {platform.python_version()}; kafkalite {kafkalite.__version__} ({accelerator.description}), "
+            f"SQLite {sqlite3.sqlite_version}, eventsourcing {version('eventsourcing')}. {self.description}"
         )
 
 
@@ -177,6 +179,13 @@ def measure_keys(outcome: Outcome, name: str, topic: Topic, table: sqlite3.Conne
         lambda: sum(length(table.execute(BY_KEY, (key,))) for key in keys),
     )
     outcome.add(f"one key's events, {name}", "µs", *costs)
+    keys = random.Random(0).sample(known, min(5 * KEYS, len(known)))
+    assert_equal(filter(None, map(topic.get, keys)), (table.execute(LATEST, (key,)).fetchone() for key in keys))
+    costs = least_cpu(
+        lambda: length(topic.get(key) for key in keys),
+        lambda: length(table.execute(LATEST, (key,)).fetchone() for key in keys),
+    )
+    outcome.add(f"`get`, {name}", "µs", *costs)
 
 
 def measure_unknown_keys(outcome: Outcome, topic: Topic, table: sqlite3.Connection) -> None:

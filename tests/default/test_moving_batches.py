@@ -135,18 +135,20 @@ def test_the_cleaner_runs_before_each_read_in_turn(
     store: Store, monkeypatch: pytest.MonkeyPatch, name: str, moves: int
 ) -> None:
     engine, (call, expected) = engine_of(store), READS[name]
-    original, plan = engine.journal.read, list[bool]()
+    original, plan = engine.journal._checked, list[bool]()  # every read begins with it, in C too
+    if name == "get":  # in C it reads during its snapshot, where only the test above can move batches
+        monkeypatch.setattr(store._backend, "try_lookup", None)
 
-    def read_late(position: int, length: int) -> bytes:
+    def read_late(position: int) -> Any:
         if plan and not lifecycle.is_own(engine.index.reading) and plan.pop():
             with monkeypatch.context() as patch:
-                patch.setattr(engine.journal, "read", original)
+                patch.setattr(engine.journal, "_checked", original)
                 move(store)
             with pytest.raises(CorruptRecordError):
-                original(position, length)
-        return original(position, length)
+                original(position)
+        return original(position)
 
-    monkeypatch.setattr(engine.journal, "read", read_late)
+    monkeypatch.setattr(engine.journal, "_checked", read_late)
     for undisturbed in itertools.count():
         plan[:] = [True] * moves + [False] * undisturbed
         assert call(store) == expected

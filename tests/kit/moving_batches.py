@@ -3,6 +3,7 @@
 A real cleaner cannot commit during a snapshot of the same process, and would change the sizes that tests assert. So
 the index returns *former* positions instead, which are negative. A read there finds a missing segment, a hole or
 other bytes, in turn. After N such reads, the thread's lookups return real positions, until it has read one.
+The accelerator keeps the positions of a key's records to itself, so it gets such a segment at the real position.
 """
 
 import contextlib
@@ -15,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite import accelerator
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -55,8 +57,7 @@ class MovingBatches:
             finally:
                 thread.published = outer
 
-        def former_row(key: bytes, value: bytes) -> index.BatchRow:
-            row = batch_row(key, value)
+        def former_row(row: index.BatchRow) -> index.BatchRow:
             if row.position >= thread.published:
                 return row
             return row._replace(position=thread.former_segment << NUMBER_SHIFT | row.position & BYTE_MASK)
@@ -71,9 +72,24 @@ class MovingBatches:
                 raise CorruptRecordError("the segment is missing")
             return bytes(length) if self.failed_reads % 3 == 1 else b"x" * length
 
+        def map_for_key(journal: Journal, position: int, checked: Any = Journal._checked) -> Any:
+            found = checked(journal, position)
+            if sys._getframe(1).f_code.co_name not in ("try_lookup", "_history_in_c"):
+                return found
+            if thread.failures >= self._moves:
+                thread.failures = 0
+                return found
+            return found._replace(data=read(journal, -1, min(len(found.data), (position & BYTE_MASK) + 65536)))
+
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Engine, "read", lambda engine, *args: read_index(engine, look_up, *args))
-            patch.setattr(index, "batch_row", former_row)
+            patch.setattr(index, "batch_row", lambda *item: former_row(batch_row(*item)))
+            if accelerator.is_enabled:
+                find = accelerator.c.find_batches
+                patch.setattr(
+                    accelerator.c, "find_batches", lambda *args: (rows := find(*args)) and [*map(former_row, rows)]
+                )
+                patch.setattr(Journal, "_checked", map_for_key)
             patch.setattr(Journal, "read", read)
             yield
 

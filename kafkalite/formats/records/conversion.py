@@ -56,14 +56,14 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
     return _packed(envelope, native.decode(envelope, memoryview(batch)[HEADER_SIZE:]))
 
 
-def is_tiny(batch: memoryview) -> bool:
+def is_tiny(batch: bytes | memoryview) -> bool:
     """Return whether a batch can be converted in a run: it is native, has few records, and has no producer."""
     _, _, _, magic, _, _, _, _, max_timestamp, producer_id, _, _, count = HEADER.unpack_from(batch)
     fits = max_timestamp <= kafka_v2.LATEST_TIMESTAMP  # otherwise a timestamp delta may need more than 64 bits
     return bool(magic == MAGIC_NATIVE and producer_id == NO_PRODUCER and 0 < count <= MAX_TINY_RECORDS and fits)
 
 
-def run_to_v2(first: memoryview, later: Iterable[memoryview], max_bytes: int) -> tuple[bytes, int] | None:
+def run_to_v2(first: memoryview, later: Iterable[bytes | memoryview], max_bytes: int) -> tuple[bytes, int] | None:
     """Convert a tiny batch and the tiny ones after it into one batch. Also return the number of added batches.
 
     Returns None if none can be added. The batch may exceed `max_bytes`. Raises `CorruptRecordError` for the first.

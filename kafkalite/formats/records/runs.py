@@ -11,6 +11,8 @@ from typing import Any, Final
 from msgpack import unpackb
 from msgpack.exceptions import UnpackException
 
+from kafkalite import accelerator
+from kafkalite.config import INT64_MAX
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records import compression, kafka_v2, native
 from kafkalite.formats.records.budget import current_budget
@@ -38,7 +40,7 @@ def can_begin(envelope: Envelope) -> bool:
 
 
 def extend(
-    first: Envelope, columns: Columns, later: Iterable[memoryview], max_bytes: int = MAX_BYTES
+    first: Envelope, columns: Columns, later: Iterable[bytes | memoryview], max_bytes: int = MAX_BYTES
 ) -> tuple[Envelope, Columns, int]:
     """Add the next batches to a decoded one, for which `can_begin` is true.
 
@@ -50,7 +52,13 @@ def extend(
     run_epoch, run_attributes, last = first.leader_epoch, first.attributes & ~CODEC_BITS, first.last_offset
     stored, count, unpack_header = first.batch_length, 0, HEADER.unpack_from
     max_bytes = room = min(max_bytes, MAX_BYTES)
+    later = iter(later)
+    run = tuple(joined), later, compression.zstd_decompress_function, run_epoch, run_attributes, MAX_BYTES
     for view in later:
+        if accelerator.is_enabled and last <= INT64_MAX:  # it continues up to a batch that it leaves to this loop
+            view, last, max_bytes, stored, count = accelerator.c.extend_run(*run, view, last, max_bytes, stored, count)  # noqa: PLW2901
+            if view is None:
+                break
         base, length, epoch, magic, _, attributes, delta, timestamp, _, _, _, _, records = unpack_header(view)
         if epoch != run_epoch or attributes & ~CODEC_BITS != run_attributes or base <= last or max_bytes <= 0:
             break

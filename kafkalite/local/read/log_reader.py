@@ -15,10 +15,11 @@ bit clear, which costs one test. If a damaged batch may have been its marker, a 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import islice, takewhile
+from itertools import takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from kafkalite import accelerator
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch, runs
@@ -32,13 +33,16 @@ from kafkalite.storage.index.index import OFFSET_MAX, BatchRow
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
 from kafkalite.storage.journal import frame
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, disk
 
 LOOKUP_BYTES: Final = 1 << 20
 LOOKUP_ROWS: Final = 1024
 CHECK_EVERY_MS: Final = 1000
 SPAN_BYTES: Final = 32 * 1024
 """The frames of a run within this distance are copied together, with whatever lies between them."""
+FIRST_RUN_BATCHES: Final = 8
+RUN_STEP_BYTES: Final = 64 * 1024
+"""The accelerator reads ahead in growing steps, because a run may end at any batch."""
 
 _position: Final = attrgetter("position")
 
@@ -362,17 +366,8 @@ class LogReader:
     def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
         """Return the log start offset, and the rows for `_published`."""
         snapshot.refresh(self._topic)
-        published, size = snapshot.positions.published, 0
         last = self._end - 1 if offset < self._end else OFFSET_MAX
-        rows: list[BatchRow] = []
-        for row in islice(snapshot.batches(self.log_id, offset), LOOKUP_ROWS):
-            last_offset, position, length, _, is_copy = row
-            if position >= published and not is_copy:
-                break
-            rows.append(row)
-            size += length
-            if size >= LOOKUP_BYTES or last_offset >= last:
-                break
+        rows = snapshot.published_batches(self.log_id, offset, last, LOOKUP_ROWS, LOOKUP_BYTES)
         return snapshot.log_start_offset(self.log_id), rows
 
 
@@ -399,8 +394,14 @@ def _batch_at(engine: Engine, log_id: int, offset: int) -> BatchRow | None:
     return engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
 
 
-def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) -> Iterator[memoryview]:
+def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) -> Iterator[bytes | memoryview]:
     """Yield verified batches while they are small, readable, and end before the offset `end`."""
+    if accelerator.is_enabled and not disk.MAPS_PIN_SPACE:  # without a map, a span saves system calls
+        count, limits = FIRST_RUN_BATCHES, (end, runs.MAX_BATCH_BYTES, RUN_STEP_BYTES)
+        with suppress(CorruptRecordError, OverflowError):
+            while batches := accelerator.c.read_batches(engine.journal, log_id, rows[:count], *limits):
+                yield from batches
+                rows, count = rows[len(batches) :], count * 8
     data, start, stop = memoryview(b""), 0, 0
     for number, (last_offset, position, length, _, _) in enumerate(rows):
         if last_offset >= end or length > runs.MAX_BATCH_BYTES:

@@ -9,14 +9,17 @@ record flushes it if necessary.
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from math import inf
 from typing import Any, Final, NamedTuple
 
+from kafkalite import accelerator
 from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Source
 from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch
-from kafkalite.formats.records.budget import is_budget_spent
+from kafkalite.formats.records.budget import current_budget, is_budget_spent
+from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import Columns, pick
@@ -46,6 +49,26 @@ class _Found(NamedTuple):
 
 def history(engine: Engine, source: Source, wanted: KeyRange, *, flushes: bool = False) -> KeyPage:
     """Return the first records of a key. If it `flushes`, that includes those that were not published yet."""
+    return _history_in_c(engine, source, wanted, flushes) or _history(engine, source, wanted, flushes)
+
+
+def _history_in_c(engine: Engine, source: Source, wanted: KeyRange, is_all: bool) -> KeyPage | None:
+    topic, (key, partition_of, start, end, last), budget = source.topic, wanted, current_budget()
+    epoch, partition = topic.epoch, partition_of(key)
+    found = engine.try_lookup(topic, epoch, partition, key, (start, end, last, is_all, PAGE_RECORDS))
+    try:
+        read = found and accelerator.c.read_key(
+            Fetched, Columns, zstd_decompress_function, engine.journal, topic.log_ids[partition], found[0], found[1],
+            source, partition, PAGE_BYTES, *((budget.decompressed_bytes, budget.entries) if budget else (inf, inf)),
+        )  # fmt: skip
+    except CorruptRecordError:  # perhaps a batch has moved
+        return None
+    if budget and read and read[0]:
+        budget.charge(read[2], read[3])
+    return KeyPage(partition, read[0], read[1], found[2]) if found and read else None
+
+
+def _history(engine: Engine, source: Source, wanted: KeyRange, flushes: bool) -> KeyPage:
     page: KeyPage
     batches: Sequence[tuple[BatchRow, list[int]]] = ()
 

@@ -420,9 +420,8 @@ class PartitionLogs:
                 )
             stable_end = self.transactions.stable_end(snapshot, wanted.topic, wanted.partition, end)
             visible_end = stable_end if reads_committed else end
-            for row in snapshot.batches(log_id, wanted.offset):
-                if len(rows) >= room.max_batches or (rows and rows[-1].last_offset + 1 >= wanted.end):
-                    break
+            limits = min(wanted.end, visible_end) - 1, max(0, room.max_batches), room.max_bytes
+            for row in snapshot.published_batches(log_id, wanted.offset, *limits):
                 size += row.length
                 if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break

@@ -61,11 +61,14 @@ _NOT_PLAIN: Final = CODEC_BITS | TRANSACTIONAL | CONTROL
 
 def row_key(log_id: int, key: bytes) -> bytes:
     """Return the key of the row in `KEYS` that belongs to a record's key."""
-    if len(key) > MAX_KEY_BYTES:
-        from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
+    return _pack_log(_KEYS, log_id) + (key if len(key) <= MAX_KEY_BYTES else long_token(key))
 
-        key = key[: MAX_KEY_BYTES + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
-    return _pack_log(_KEYS, log_id) + key
+
+def long_token(key: bytes) -> bytes:
+    """Return the token of a key that is longer than `MAX_KEY_BYTES`."""
+    from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
+
+    return key[: MAX_KEY_BYTES + 1 - DIGEST_SIZE] + blake2b(key, digest_size=DIGEST_SIZE).digest()
 
 
 def _history_prefix(row: bytes) -> bytes:

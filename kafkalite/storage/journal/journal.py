@@ -221,7 +221,10 @@ class Journal:
         return disk.map_read_only(fd, start, found.end - start)
 
     def _checked(self, position: int) -> _Map:
-        """Return the map of the segment that a position lies in, after a check that the file is as long as the map."""
+        """Return the map of the segment that a position lies in, after a check that the file is as long as the map.
+
+        The accelerator's `frame_reader.c` also calls this, and then does what `read` does.
+        """
         found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
         if found.changes != self._changes[0]:
             self._maps.clear()
