@@ -342,9 +342,12 @@ def verify_new_store(work: Place) -> None:
         raise StoreFailedError(f"the repaired store does not read back: {problems[0]}; nothing was changed")
 
 
-def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = lambda _: True) -> None:
-    """Write the salvaged batches as a new store at `work`, sealed, without an index."""
-    builder = _Builder(work, salvage)
+def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = bool, size: int = 2**63) -> None:
+    """Write the salvaged batches as a new store at `work`, sealed, without an index.
+
+    Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty.
+    """
+    builder = _Builder(work, salvage, size)
     try:
         for commit in salvage.commits():
             if kept := [*filter(is_kept, commit)]:
@@ -359,8 +362,8 @@ def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool
 class _Builder:
     """Appends commits to a new journal. It flushes each segment before it begins the next, whose `durable` says so."""
 
-    def __init__(self, work: Place, salvage: Salvage) -> None:
-        self._work = work
+    def __init__(self, work: Place, salvage: Salvage, size: int) -> None:
+        self._work, self._bytes_left = work, size
         self._settings = salvage.settings
         found = salvage.superblock
         headers = [piece.header for piece in salvage.known.values() if piece.header]
@@ -414,8 +417,9 @@ class _Builder:
         self._journal.write(self.tail, [end], len(end))
         tail = self.tail + len(end)
         self._journal.flush(self._header.start, tail)
-        size = segment.next_size(self._header.size, needed, space.segment_limit(self._work, self._settings))
-        self._begin(self._header.number + 1, size, tail, chain)
+        self._bytes_left -= tail - self._header.start
+        limit = min(abs(self._bytes_left) + segment.FIRST_SIZE // 8, space.segment_limit(self._work, self._settings))
+        self._begin(self._header.number + 1, segment.next_size(self._header.size, needed, limit), tail, chain)
 
     def seal(self, before: Superblock | None) -> None:
         """Make everything durable, then write the superblock: from here on it is a store."""

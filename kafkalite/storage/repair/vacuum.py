@@ -19,6 +19,7 @@ from kafkalite.storage.cleaner.cleaner import Groups
 from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL
 from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
 from kafkalite.storage.engine import Engine, open_engine
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import replacement, upload_state
 from kafkalite.storage.journal.place import Place, place_at
@@ -104,9 +105,10 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
     """Replace a single file by a copy of its contents, if that is shorter; return whether it is."""
     with _opened(place) as engine, engine.reading, engine.snapshot() as transaction:
         removed = StaleRows(transaction)
+        size = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
     with repair.exclusive_access(place) as release, repair.new_store(place) as work:
         replacement.remove_vacuumed(place)
-        _rewrite(place, work, Salvage(place, progress=progress), removed)
+        _rewrite(place, work, Salvage(place, progress=progress), removed, size)
         if is_shorter := disk.path_size(work.file) < disk.path_size(place.file):
             replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
         else:
@@ -114,14 +116,14 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
     return is_shorter
 
 
-def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows) -> None:
+def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows, size: int) -> None:
     """Write the store's contents to another path, and read them back."""
 
     def is_live(one: SalvagedBatch) -> bool:
         end = one.base_offset + one.batch.last_offset_delta + 1
         return not removed.is_deleted(one.log_id) and end > removed.starts.get(one.log_id, 0)
 
-    repair.build(work, salvage, is_live)
+    repair.build(work, salvage, is_live, size)
     problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
     if problems:
         raise _damaged(place, problems[0])

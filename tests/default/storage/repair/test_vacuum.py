@@ -151,3 +151,11 @@ def test_a_vacuum_names_a_damaged_original_and_keeps_it(path: Path) -> None:
     (problem,) = kafkalite.vacuum(path).problems
     assert original.name in problem
     assert original.exists()
+
+
+@pytest.mark.slow
+def test_little_of_the_last_segment_stays_empty(tmp_path: Path) -> None:
+    with kafkalite.connect(path := tmp_path / "s.klite", durability="none") as store:
+        for _ in range(90):
+            store.topic("t").append(bytes(50_000))
+    assert 4_500_000 < kafkalite.vacuum(path).bytes_after < 4_900_000
