@@ -37,6 +37,7 @@ PIECE_BYTES: Final = MIB
 MAX_FRAMES: Final = 1000
 """Frames of a gzip or LZ4 payload. Clients write one; each copies the rest of the payload."""
 LEVEL: Final = 3
+MIN_FAST_RATIO: Final = 2.5
 XERIAL_MAGIC: Final = b"\x82SNAPPY\0"
 XERIAL_HEADER_SIZE: Final = 16
 GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
@@ -49,6 +50,8 @@ class _Contexts(threading.local):
         import zstandard  # noqa: PLC0415  (needed only for compression, and it takes a tenth of the import)
 
         self.compressor = zstandard.ZstdCompressor(level=LEVEL, write_content_size=True)
+        fast = zstandard.ZstdCompressionParameters.from_level(-1, source_size=8 * KIB, min_match=7)
+        self.fast_compressor = zstandard.ZstdCompressor(compression_params=fast)
         self.decompressor = zstandard.ZstdDecompressor()
 
 
@@ -69,6 +72,15 @@ def compress(codec: int, payload: bytes) -> bytes:
     if codec == ZSTD:
         return _contexts().compressor.compress(payload)
     raise UnsupportedError(f"kafkalite does not write {CODEC_NAMES.get(codec, codec)}: use none or zstd")
+
+
+def compress_for_lookups(payload: bytes | memoryview) -> bytes:
+    """Compress a small payload with zstd, so that it decompresses quickly, unless that takes too much space.
+
+    With few, long matches and no Huffman coding, the decoder seldom builds tables, which are most of its work.
+    """
+    fast = _contexts().fast_compressor.compress(payload)
+    return fast if len(fast) * MIN_FAST_RATIO <= len(payload) else _contexts().compressor.compress(payload)
 
 
 def compress_at(codec: int, payload: bytes, level: int) -> bytes:

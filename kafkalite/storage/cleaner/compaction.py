@@ -76,6 +76,8 @@ INDEXED_RECORDS_PER_STEP: Final = 5000
 """About how many records one commit removes from a key index."""
 LARGE_BYTES: Final = COPY_BYTES // 4
 """An unchanged batch of this size is not rewritten just to be joined to its neighbors."""
+MIN_LOOKUP_RECORDS, LOOKUP_RECORDS, LOOKUP_BYTES = 5, 24, 2 * KIB
+"""A copy for lookups exceeds these bytes only to reach the minimum of records: fewer would hardly compress."""
 NO_PRODUCER: Final = (-1, -1, -1)
 MAX_SPAN: Final = 2**31 - 1
 NO_COLUMNS: Final = Columns((), (), (), (), ())
@@ -224,7 +226,8 @@ class Merge:
     """If so, the replaced batches are read again, and the removed records' entries are deleted under WRITE."""
     codec: int = compression.NONE
     """The copy is also compressed if any of the batches is."""
-    max_records: int = MAX_BATCH_RECORDS
+    is_for_lookups: bool = False
+    """If so, the copy is small and decompresses quickly: a lookup decompresses all of it for one record."""
     rests: list[RetainedBatch] = field(default_factory=list)
     size: int = 0
     replaced_bytes: int = 0
@@ -250,7 +253,8 @@ class Merge:
             or (self.has_index and self.replaced_bytes + rest.row.length > COPY_BYTES)
             or (self.has_index and self.replaced_count + rest.envelope.count > INDEXED_RECORDS_PER_STEP)
             or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
-            or self.count + len(rest.columns.values) > self.max_records
+            or self.count + len(rest.columns.values) > (LOOKUP_RECORDS if self.is_for_lookups else MAX_BATCH_RECORDS)
+            or (self.is_for_lookups and self.count >= MIN_LOOKUP_RECORDS and self.size + rest.size > LOOKUP_BYTES)
             or len(self.rests) >= ROWS_PER_STEP
             or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
         )
@@ -300,7 +304,11 @@ class Merge:
             attributes |= DELETE_HORIZON
         codec = compression.ZSTD if any(rest.envelope.codec for rest in self.rests) else self.codec
         producer = (first.producer_id, first.producer_epoch, first.base_sequence)
-        payload, codec = _payload(columns, first.base_offset, base_ms, codec)
+        payload, codec = _payload(
+            columns, first.base_offset, base_ms, compression.NONE if self.is_for_lookups else codec
+        )
+        if self.is_for_lookups:
+            payload, codec = compression.compress_for_lookups(payload), compression.ZSTD
         return seal(
             payload,
             self.count, base_ms, latest_ms, attributes | codec, last.last_offset - first.base_offset,

@@ -26,14 +26,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.config import KIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import compression, native
-from kafkalite.formats.records.envelope import (
-    CODEC_BITS,
-    DELETE_HORIZON,
-    HEADER_SIZE,
-    MAGIC_NATIVE,
-    MAX_BATCH_RECORDS,
-    parse,
-)
+from kafkalite.formats.records.envelope import CODEC_BITS, DELETE_HORIZON, HEADER_SIZE, MAGIC_NATIVE, parse
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.compaction import Merge, RetainedBatch, size_of
 from kafkalite.storage.commit import Copy, Relocation
@@ -46,8 +39,7 @@ SMALL_BYTES: Final = 4 * KIB
 """A batch of less than this is small."""
 INDEXED_BYTES: Final = 8 * KIB
 PLAIN_BYTES: Final = 128 * KIB
-"""The uncompressed size of a copy, with a key index and without."""
-INDEXED_RECORDS: Final = 24
+"""The maximum uncompressed size of a copy, with a key index and without."""
 COPIES_PER_RETENTION: Final = 16
 """`retention_bytes` removes whole batches, so it limits their size to this part of it."""
 DUE_BATCHES: Final = 500
@@ -166,8 +158,9 @@ def _commits(
     """Yield the copies for each commit, and the offset up to which they settle the log. The batches of an incomplete
     last copy wait for more, unless this `is_final`.
     """
-    max_records = INDEXED_RECORDS if topic.settings["key_index"] else MAX_BATCH_RECORDS
-    new_run = partial(Merge, log_id, max_bytes(topic), codec=compression.ZSTD, max_records=max_records)
+    new_run = partial(
+        Merge, log_id, max_bytes(topic), codec=compression.ZSTD, is_for_lookups=topic.settings["key_index"]
+    )
     copies, run, reached, count = list[Copy](), new_run(), 0, 0
     for row, rest in rests:
         if rest is None or not run.accepts(rest):

@@ -11,7 +11,7 @@ from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
-from kafkalite.formats.records import batch, envelope, kafka_v2, native
+from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.storage.cleaner import cleaner, merging, published
@@ -133,7 +133,7 @@ def test_the_background_leaves_the_newest_and_merges_each_record_once(store: Sto
     fill(topic, merging.DUE_BATCHES)
     manual_clock.advance(INTERVAL)
     counts = [one.count for one in stored(store)]
-    assert counts[0] == merging.INDEXED_RECORDS
+    assert counts[0] == 15
     assert counts[-merging.NEWEST_OFFSETS :] == [1] * merging.NEWEST_OFFSETS
     assert store.compact().merged == counts.count(1)
     assert store.compact().merged == 0
@@ -235,3 +235,20 @@ def test_a_batch_in_which_one_record_has_no_timestamp_is_not_merged(store: Store
         mixed = native.encode([b"a", b"b"], base_timestamp=0, timestamp_deltas=[-1, clock.now_ms()])
         engine.append([Append(state.log_ids[0], mixed, state)])
     assert (store.compact().merged, len(stored(store))) == (0, 3)
+
+
+@pytest.mark.parametrize(("size", "count"), [(10, 24), (100, 15), (330, 5), (1000, 5), (3000, 2)])
+def test_the_copies_of_an_indexed_topic_are_small(store: Store, size: int, count: int) -> None:
+    topic = store.topic("t", key_index=True)
+    for _ in range(2 * count):
+        topic.append(bytes(size), key=b"k")
+    store.compact()
+    assert [(one.count, one.codec) for one in stored(store)] == [(count, compression.ZSTD)] * 2
+
+
+def test_only_what_compresses_well_gets_the_fast_level() -> None:
+    digits = b"%d" % 7**2000
+    assert compression.compress_for_lookups(digits) == compression.compress(compression.ZSTD, digits)
+    fast = compression.compress_for_lookups(digits[:400] * 5)
+    assert digits[:400] in fast
+    assert compression.decompress(compression.ZSTD, fast) == digits[:400] * 5
