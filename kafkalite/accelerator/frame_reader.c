@@ -69,26 +69,18 @@ PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
     return batch;
 }
 
-/* Return a field of a BatchRow, or -1. */
-static int64_t field_of(PyObject *row, Py_ssize_t index)
-{
-    int overflow;
-    PyObject *field = row ? PyTuple_GetItem(row, index) : NULL;
-    return field ? PyLong_AsLongLongAndOverflow(field, &overflow) : -1;
-}
-
 static PyObject *read_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     FrameReader reader = {0};
-    PyObject *rows;
+    PyObject *rows, *unused;
     long long end, max_length, room;
     if (!PyArg_ParseTuple(arguments, "OIO!LLL", &reader.journal, &reader.log_id, &PyList_Type, &rows, &end, &max_length, &room))
         return NULL;
     PyObject *batches = PyList_New(0);
     for (Py_ssize_t index = 0; batches && room > 0 && index < PyList_Size(rows); index++) {
-        PyObject *row = PyList_GetItem(rows, index);
-        int64_t last_offset = field_of(row, 0), position = field_of(row, 1), length = field_of(row, 2);
-        if (last_offset < 0 || last_offset >= end || length > max_length || !append_new(batches, read_batch_at(&reader, position, length)))
+        long long last_offset, position, length;
+        if (!PyArg_ParseTuple(PyList_GetItem(rows, index), "LLLOO", &last_offset, &position, &length, &unused, &unused)
+            || last_offset >= end || length > max_length || !append_new(batches, read_batch_at(&reader, position, length)))
             break;
         room -= length;
     }

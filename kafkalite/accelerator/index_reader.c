@@ -101,14 +101,16 @@ static PyObject *find_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
     return found ? found : decline(RUNS);
 }
 
+enum { TAIL_AT = 0, DURABLE_AT = 16, PUBLISHED_AT = 24, CATALOG_AT = 37, FLUSHES_AT = 93, POSITIONS_BYTES = 109 };
+
 /* Index.visible_positions, if the catalog has this epoch. The page's words are described in shared_page.py. */
 static void read_positions(Rows *rows, Search *search)
 {
     Py_buffer page;
-    if (!expect(rows, get(rows, "\7", 1) && rows->value.size == 109 && search->epoch >= 0
-                          && load64(rows->value.at + 37) == (uint64_t)search->epoch))
+    if (!expect(rows, get(rows, "\7", 1) && rows->value.size == POSITIONS_BYTES && search->epoch >= 0
+                          && load64(rows->value.at + CATALOG_AT) == (uint64_t)search->epoch))
         return;
-    search->tail = load64(rows->value.at), search->published = load64(rows->value.at + 24);
+    search->tail = load64(rows->value.at + TAIL_AT), search->published = load64(rows->value.at + PUBLISHED_AT);
     if (search->published >= search->tail || !expect(rows, PyObject_GetBuffer(search->flush_words, &page, PyBUF_SIMPLE) == 0))
         return;
     const volatile uint64_t *words = page.buf;
@@ -118,7 +120,7 @@ static void read_positions(Rows *rows, Search *search)
         flushed = (end ^ words[at + 1]) == 0x9E3779B97F4A7C15u && end > flushed ? end : flushed;
     }
     PyBuffer_Release(&page);
-    if (flushed > search->published && (flushed > load64(rows->value.at + 16) || flushes != load64(rows->value.at + 93)))
+    if (flushed > search->published && (flushed > load64(rows->value.at + DURABLE_AT) || flushes != load64(rows->value.at + FLUSHES_AT)))
         search->published = flushed < search->tail ? flushed : search->tail;
 }
 
@@ -131,7 +133,8 @@ static void apply_bounds(Rows *rows, Search *search)
     if (get(rows, rows->prefix, LOG_KEY_BYTES) && expect(rows, rows->value.size == 24))
         first = (int64_t)load64(rows->value.at), high = (int64_t)load64(rows->value.at + 8);
     select_log(rows, BATCHES_TABLE, search->log_id);
-    for (expect(rows, seek(rows, INT64_MAX)); move(rows, names.prev) && load(rows);) {
+    expect(rows, seek(rows, INT64_MAX)); /* at least the row of positions follows */
+    while (move(rows, names.prev) && load(rows)) {
         if (is_published(rows, search->published, &batch)) {
             high = batch.last_offset + 1;
             break;
@@ -153,7 +156,7 @@ static bool add_entries(Rows *rows, Search *search, Slice row)
         offset = entry < 0 ? -1 - entry : entry;
         expect(rows, !at || (offset < previous) == search->is_backward);
         if (search->start <= offset && offset < search->end && search->count < search->limit)
-            search->found[search->count++].offset = offset;
+            search->found[search->is_backward ? search->limit - ++search->count : search->count++].offset = offset;
     }
     return search->count < search->limit && (search->is_backward ? offset > search->start : offset < search->end);
 }
@@ -183,10 +186,8 @@ static void find_offsets(Rows *rows, Search *search)
             wants_more = add_entries(rows, search, rows->value);
     }
     Py_DECREF(held);
-    for (long long low = 0, high = search->count - 1; search->is_backward && low < high; low++, high--) {
-        int64_t offset = search->found[low].offset;
-        search->found[low].offset = search->found[high].offset, search->found[high].offset = offset;
-    }
+    if (search->is_backward) /* then the array was filled from its end */
+        memmove(search->found, search->found + search->limit - search->count, (size_t)search->count * sizeof(Location));
 }
 
 /* table._find, if all records are published. */

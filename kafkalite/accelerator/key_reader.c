@@ -9,8 +9,7 @@ static bool open_location(FrameReader *reader, Decoder *decoder, Location locati
     Slice data;
     Py_XDECREF(*batch);
     *batch = read_batch_at(reader, location.position, location.length);
-    return slice_of(*batch, &data) && open_batch(decoder, data, MAX_DECODED_BYTES) && decoder->columns[KEYS].at
-        && decoder->last_offset == location.last_offset;
+    return slice_of(*batch, &data) && open_batch(decoder, data, MAX_DECODED_BYTES) && decoder->last_offset == location.last_offset;
 }
 
 static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)

@@ -10,7 +10,7 @@ enum { OFFSETS, TIMESTAMPS, KEYS, VALUES, HEADERS, COLUMNS }; /* the fields of n
 /* Some bytes. With `at` NULL, it stands for msgpack's nil. */
 typedef struct { const uint8_t *at; size_t size; } Slice;
 
-/* Where a record of a key is. find_key() passes an array of these to read_key(). */
+/* Where a record of a key is. find_key() returns an array of these for read_key(). */
 typedef struct { int64_t offset, last_offset, position, length; } Location;
 
 static inline bool slice_of(PyObject *bytes, Slice *slice)

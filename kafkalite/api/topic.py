@@ -616,7 +616,7 @@ class Topic(Generic[K, V]):
         """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""
         self._handle.check_open()
         if self._state.settings["key_index"]:
-            wanted = KeyRange(self._encoder.raw_key(key), self._encoder.partition_of, start, None, last)
+            wanted = _new(KeyRange, (self._encoder.raw_key(key), self._encoder.partition_of, start, None, last))
             try:
                 return KeyReader(self._backend, self._topic_source, wanted)
             except TopicSettingsError:  # the index was turned off

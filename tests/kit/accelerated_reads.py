@@ -252,7 +252,7 @@ def check_leaks(path: Path, seed: int, calls: int) -> None:
                 fresh = (([], [], [], [], []), iter(later), *some[2:]) if is_run else some
                 try:
                     kinds.add("declined" if function(*fresh) is None else "accepted")
-                except (OSError, kafkalite.KafkaliteError):
+                except (OSError, OverflowError, kafkalite.KafkaliteError):
                     kinds.add("failed")
             return [sys.getallocatedblocks(), *map(sys.getrefcount, watched + later)]
 

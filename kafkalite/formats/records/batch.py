@@ -37,8 +37,6 @@ def columns(envelope: Envelope, payload: bytes | memoryview, with_headers: bool 
 def records_at(batch: bytes | memoryview, offsets: Sequence[int]) -> tuple[Envelope, list[tuple[Any, ...]]]:
     """Return the header of a batch, and those of its records that have these offsets, with the fields of `Columns`."""
     envelope, payload = parse(batch), memoryview(batch)[HEADER_SIZE:]
-    if envelope.magic == MAGIC_NATIVE and envelope.count > envelope.last_offset_delta and offsets[0] >= envelope[0]:
-        return envelope, native.records_at(envelope, payload, offsets)
     present, timestamps_ms, keys, values, headers = columns(envelope, payload)
     return envelope, [
         (offset, timestamps_ms[at], keys[at], values[at], headers[at])

@@ -274,27 +274,6 @@ def unpack(envelope: Envelope, payload: bytes | memoryview, with_headers: bool =
     )
 
 
-def records_at(envelope: Envelope, payload: memoryview, offsets: Sequence[int]) -> list[tuple[Any, ...]]:
-    """Return some records of a batch without gaps, with the fields of `Columns`. No other record is converted."""
-    base, _, _, _, _, attributes, _, base_ms, max_ms = envelope[:9]
-    try:
-        data = compression.decompress(attributes & CODEC_BITS, payload)
-        columns = msgpack.unpackb(data, use_list=False) if len(data) <= SMALL_BYTES else _large_columns(envelope, data)
-        values, keys, deltas, headers, _ = columns
-        if (budget := current_budget()) is not None:
-            budget.charge(len(data), len(values), headers or ())
-        if attributes & LOG_APPEND_TIME:
-            base_ms, deltas = max_ms, None
-        found = []
-        for offset in offsets:
-            at = offset - base
-            timestamp_ms = base_ms + deltas[at] if deltas else base_ms
-            found.append((offset, timestamp_ms, keys[at], values[at], (headers and headers[at]) or NO_HEADERS))
-    except (ValueError, TypeError, LookupError, msgpack.exceptions.UnpackException) as error:
-        raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
-    return found
-
-
 def _headers(envelope: Envelope, headers: Any) -> list[HeaderTuple]:
     return [header or NO_HEADERS for header in _column(envelope, "headers", headers)]
 

@@ -398,10 +398,10 @@ def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) ->
     """Yield verified batches while they are small, readable, and end before the offset `end`."""
     if accelerator.is_enabled and not disk.MAPS_PIN_SPACE:  # without a map, a span saves system calls
         count, limits = FIRST_RUN_BATCHES, (end, runs.MAX_BATCH_BYTES, RUN_STEP_BYTES)
-        with suppress(CorruptRecordError, OverflowError):
+        with suppress(CorruptRecordError, OverflowError):  # the latter for a number beyond 63 bits
             while batches := accelerator.c.read_batches(engine.journal, log_id, rows[:count], *limits):
                 yield from batches
-                rows, count = rows[len(batches) :], count * 8
+                rows, count = rows[len(batches) :], count * 16
     data, start, stop = memoryview(b""), 0, 0
     for number, (last_offset, position, length, _, _) in enumerate(rows):
         if last_offset >= end or length > runs.MAX_BATCH_BYTES:

@@ -65,7 +65,7 @@ def _history_in_c(engine: Engine, source: Source, wanted: KeyRange, is_all: bool
         return None
     if budget and read and read[0]:
         budget.charge(read[2], read[3])
-    return KeyPage(partition, read[0], read[1], found[2]) if found and read else None
+    return tuple.__new__(KeyPage, (partition, read[0], read[1], found[2], None)) if found and read else None
 
 
 def _history(engine: Engine, source: Source, wanted: KeyRange, flushes: bool) -> KeyPage:

@@ -52,11 +52,6 @@ class _Map(NamedTuple):
     unmapped: OpenSegment | None = None
     """The open segment, if `data` is empty because the platform reads without a map."""
 
-    def file_size(self) -> int:
-        """Return the file's size, as `disk.file_size`; for a file that other processes may write to."""
-        file = self.file()
-        return disk.map_of(self.data).size() if file is None else disk.file_size(file.fd)
-
 
 class _Maps(dict[int, _Map]):
     """The mapped segments of one journal, by number, oldest first."""
@@ -229,7 +224,8 @@ class Journal:
         if found.changes != self._changes[0]:
             self._maps.clear()
             found = self._map(position)
-        if found.file_size() < found.end:
+        file = found.file()
+        if (disk.map_of(found.data).size() if file is None else disk.file_size(file.fd)) < found.end:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
         return found
 
