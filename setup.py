@@ -11,7 +11,7 @@ else:
     accelerator = Extension(
         "kafkalite.accelerator._c",
         sorted(path.as_posix() for path in Path("kafkalite/accelerator").glob("*.c")),
-        depends=["kafkalite/accelerator/accelerator.h", "kafkalite/accelerator/reads.h"],
+        depends=sorted(path.as_posix() for path in Path("kafkalite/accelerator").glob("*.h")),
         py_limited_api=True,
         optional=True,  # without a compiler, too
     )

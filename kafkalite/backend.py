@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from kafkalite.common.operation import Cancellation, Expectation, Operation
+from kafkalite.common.operation import Cancellation, Operation
 from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
@@ -139,7 +139,6 @@ class Commit(Operation):
     """
 
     is_local_producer = True
-    expectations: Sequence[Expectation] = ()
     cancellations: Sequence[Cancellation] = ()
     schedule_ids: Sequence[bytes] = ()
     """For the caller alone: the ids that it returns, also those of records that were due at once."""

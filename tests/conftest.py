@@ -38,6 +38,7 @@ import hypothesis
 import pytest
 
 import kafkalite
+from kafkalite import accelerator
 from kafkalite.errors import ClosedError
 from kafkalite.formats.records import runs
 from kafkalite.log import end_repeated
@@ -91,6 +92,7 @@ def _makes_symlinks() -> bool:
 
 
 CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
+    "accelerator": ("the C module", lambda: accelerator.is_enabled),
     "fork": ("fork", lambda: hasattr(os, "fork")),
     "signals": ("POSIX signals", lambda: hasattr(signal, "SIGSTOP")),
     "modes": ("file owners and modes", lambda: hasattr(os, "geteuid")),
@@ -231,6 +233,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 def require(*needed: str) -> None:
     """Skip a test that needs what the machine lacks; in CI that is an error."""
+    if "accelerator" in needed and os.environ.get("KAFKALITE_PURE_PYTHON") == "1":
+        pytest.skip("this run is without the C module")
     implied = [IMPLIED[tool] for tool in needed if tool in IMPLIED]
     for name in (*implied, *needed):
         if name in CAPABILITIES and not has(name):

@@ -1,5 +1,7 @@
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, TypeVar
+
+_T = TypeVar("_T")
 
 # How often each kind of call was accepted and declined in this process.
 def counts() -> dict[str, tuple[int, int]]: ...
@@ -49,3 +51,26 @@ def get_record(
     transaction: object, flush_words: memoryview, epoch: int, log_id: int, token: bytes, journal: object,
     get_decompress: Callable[[], object], record_type: type, topic: str, partition: int, /,
 ) -> tuple[Any, int] | None: ...  # fmt: skip
+
+# Commits
+
+# `Committer._append_in_python`, for all of these operations. Returns None if it declines any of them.
+def append(committer: object, operations: object, /) -> bool | None: ...
+
+# `Topic.append` without a delay. `record` has the first arguments of `Topic._prepare_append`. With a timeout of None,
+# it declines if it would have to wait for a lock or a flush.
+def append_record(
+    engine: object, metadata_type: type[_T], encoder: object, record: tuple[object, ...], timeout: float | None, /
+) -> _T | None: ...
+
+# `Flusher._lead`, with its lock. `fixed` is `Committer.fixed`.
+def flush(fixed: tuple[object, ...], flusher: object, end: int, deadline: object, /) -> bool | None: ...
+
+# `Index.visible_positions` as a row, given the index's row and `SharedPage.flush_words`.
+def visible_positions(row: object, flush_words: memoryview, /) -> bytes | None: ...
+
+# Linux only: `fcntl.fcntl` for a command that sets a lock without waiting.
+def set_lock(fd: int, command: int, flock: bytes, /) -> object: ...
+
+# Linux only: whether an open file is known to have a name. Unlike `fstat`, this does not slow the next flush.
+def is_linked(fd: int, /) -> bool: ...

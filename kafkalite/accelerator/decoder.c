@@ -4,70 +4,7 @@
  */
 #include "reads.h"
 
-enum { MAGIC_NATIVE = 107, ZSTD = 4, ZSTD_MAX_EXPANSION = 32768, DECODED_HEADER_BYTES = 64 };
-
-/* msgpack. Each function reads one item from the beginning of `data`. */
-
-static inline bool read_slice(Slice *data, uint64_t size, Slice *part)
-{
-    if (size > data->size)
-        return false;
-    *part = (Slice){data->at, (size_t)size};
-    data->at += size, data->size -= (size_t)size;
-    return true;
-}
-
-static inline bool read_tag(Slice *data, int first, int last)
-{
-    Slice tag;
-    return data->size && *data->at >= first && *data->at <= last && read_slice(data, 1, &tag);
-}
-
-/* A tag from `first` to `last`, then a number of `width` bytes. Each tag after `first` doubles the width. */
-static inline bool read_number(Slice *data, int first, int last, unsigned width, uint64_t *number)
-{
-    Slice rest = *data, digits;
-    if (!read_tag(&rest, first, last) || !read_slice(&rest, (uint64_t)width << (*data->at - first), &digits))
-        return false;
-    *number = width ? 0 : (uint64_t)(*data->at - first); /* without a width, the tag has the number */
-    for (size_t index = 0; index < digits.size; index++)
-        *number = *number << 8 | digits.at[index];
-    *data = rest;
-    return true;
-}
-
-static inline bool read_nil(Slice *data) { return read_tag(data, 0xC0, 0xC0); }
-
-static inline bool read_array(Slice *data, uint64_t *count)
-{
-    return read_number(data, 0x90, 0x9F, 0, count) || read_number(data, 0xDC, 0xDD, 2, count);
-}
-
-static inline bool read_bytes(Slice *data, Slice *bytes)
-{
-    uint64_t size;
-    *bytes = (Slice){NULL, 0};
-    return read_nil(data) || (read_number(data, 0xC4, 0xC6, 1, &size) && read_slice(data, size, bytes));
-}
-
-/* Add an integer to `sum`, unless that overflows. */
-static inline bool read_delta(Slice *data, int64_t *sum)
-{
-    uint64_t number, size = data->size;
-    if (read_tag(data, 0, 0x7F) || read_tag(data, 0xE0, 0xFF)) {
-        number = (uint64_t)(int8_t)data->at[-1];
-    } else if (read_number(data, 0xD0, 0xD3, 1, &number)) {
-        uint64_t sign = (uint64_t)1 << (8 * (size - data->size - 1) - 1);
-        number = (number ^ sign) - sign;
-    } else if (!read_number(data, 0xCC, 0xCF, 1, &number) || number > INT64_MAX) {
-        return false;
-    }
-    int64_t delta = (int64_t)number;
-    if (delta > 0 ? *sum > INT64_MAX - delta : *sum < INT64_MIN - delta)
-        return false;
-    *sum += delta;
-    return true;
-}
+enum { ZSTD = 4, ZSTD_MAX_EXPANSION = 32768, DECODED_HEADER_BYTES = 64 };
 
 static PyObject *new_bytes(Decoder *decoder, Slice bytes)
 {
@@ -153,16 +90,16 @@ static bool decompress(Decoder *decoder, Slice *payload, size_t max_bytes)
 bool open_batch(Decoder *decoder, Slice batch, size_t max_bytes)
 {
     const uint8_t *at = batch.at;
-    if (batch.size < BATCH_HEADER_BYTES || batch.size > max_bytes || load32(at + 8) != batch.size - 12 || at[16] != MAGIC_NATIVE)
+    if (batch.size < BATCH_HEAD || batch.size > max_bytes || load32(at + 8) != batch.size - 12 || at[16] != MAGIC_NATIVE)
         return false;
-    uint32_t last_delta = load32(at + 23), count = load32(at + 57), codec = at[22] & CODEC_MASK;
+    uint32_t last_delta = load32(at + 23), count = load32(at + 57), codec = at[22] & CODEC_BITS;
     if (load64(at) > INT64_MAX / 2 || last_delta >= INT32_MAX || count > last_delta + 1 || at[22] & TRANSACTION_BITS)
         return false;
     decoder->base_offset = (int64_t)load64(at), decoder->last_offset = decoder->base_offset + last_delta;
-    decoder->leader_epoch = (int32_t)load32(at + 12), decoder->attributes = (int16_t)(at[21] << 8 | at[22]) & ~CODEC_MASK;
+    decoder->leader_epoch = (int32_t)load32(at + 12), decoder->attributes = (int16_t)(at[21] << 8 | at[22]) & ~CODEC_BITS;
     decoder->timestamp = (int64_t)load64(at + (at[22] & LOG_APPEND_TIME_BIT ? 35 : 27));
     decoder->count = count, decoder->taken = decoder->headers = 0;
-    Slice data = {at + BATCH_HEADER_BYTES, batch.size - BATCH_HEADER_BYTES};
+    Slice data = {at + BATCH_HEAD, batch.size - BATCH_HEAD};
     if (codec && (codec != ZSTD || !decompress(decoder, &data, max_bytes)))
         return false;
     decoder->size = (int64_t)data.size;
@@ -190,7 +127,7 @@ bool take_record(Decoder *decoder, PyObject **fields)
                        && (fields[KEYS] = new_bytes(decoder, key)) && (fields[VALUES] = new_bytes(decoder, value)));
 }
 
-bool append_record(Decoder *decoder, PyObject *const *columns)
+bool add_to_columns(Decoder *decoder, PyObject *const *columns)
 {
     PyObject *fields[COLUMNS] = {0};
     bool is_added = take_record(decoder, fields);
@@ -234,7 +171,7 @@ static PyObject *extend_run(PyObject *Py_UNUSED(module), PyObject *arguments)
         bool belongs = open_batch(&decoder, bytes, (size_t)max_bytes) && decoder.leader_epoch == epoch
                     && decoder.attributes == attributes && decoder.base_offset > last;
         while (belongs && decoder.taken < decoder.count)
-            belongs = append_record(&decoder, columns);
+            belongs = add_to_columns(&decoder, columns);
         PyBuffer_Release(&data);
         (belongs ? accepted : declined)[RUNS]++;
         if (!belongs)

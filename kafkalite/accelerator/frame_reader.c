@@ -1,7 +1,7 @@
 /* Copies batches out of the journal, and verifies the copies: Journal.read and frame.batch_of, for many frames. */
 #include "reads.h"
 
-enum { FRAME_HEADER_BYTES = 40, BYTES_PER_CHECK = 256 * 1024 };
+enum { BYTES_PER_CHECK = 256 * 1024 };
 enum { MAP_DATA = 2, MAP_CHANGES = 3 }; /* fields of journal._Map */
 
 /* Return whether all that was read is valid: no exception is set, and Segments.changes has stayed the same. */
@@ -34,21 +34,17 @@ static bool map_segment(FrameReader *reader, int64_t position)
 
 static PyObject *verified_copy(const uint8_t *frame, unsigned log_id, int64_t position, int64_t length)
 {
-    uint8_t covered[32 + 21 + 8 + 8]; /* what the chain covers: the frame's head, the prefix, the digest, the position */
+    uint8_t head[32];
     uint64_t digest, chain = load64(frame + 32);
-    memcpy(covered, frame, 32);
-    if (memcmp(covered, "klfr\1", 5) || load32(covered + 8) != log_id || load32(covered + 12) != length)
+    memcpy(head, frame, 32);
+    if (memcmp(head, "klfr\1", 5) || load32(head + 8) != log_id || load32(head + 12) != length)
         return NULL;
     Slice batch;
-    PyObject *copy = BYTES(frame + FRAME_HEADER_BYTES, length);
+    PyObject *copy = BYTES(frame + FRAME_HEAD, length);
     if (slice_of(copy, &batch) && xxh3(batch.at + 21, 40, 0, &digest)
-        && xxh3(batch.at + BATCH_HEADER_BYTES, batch.size - BATCH_HEADER_BYTES, digest, &digest)) {
-        memcpy(covered + 32, batch.at, 21);
-        store64(covered + 53, digest);
-        store64(covered + 61, (uint64_t)position);
-        if (xxh3(covered, sizeof covered, 0, &digest) && digest == chain)
-            return copy;
-    }
+        && xxh3(batch.at + BATCH_HEAD, batch.size - BATCH_HEAD, digest, &digest)
+        && chain_of(head, batch.at, digest, (uint64_t)position, &digest) && digest == chain)
+        return copy;
     Py_XDECREF(copy);
     return NULL;
 }
@@ -56,9 +52,9 @@ static PyObject *verified_copy(const uint8_t *frame, unsigned log_id, int64_t po
 /* The result counts only after release_map() has confirmed it. */
 PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
 {
-    if (position < 0 || length < BATCH_HEADER_BYTES || length > MAX_DECODED_BYTES || !map_segment(reader, position))
+    if (position < 0 || length < BATCH_HEAD || length > MAX_DECODED_BYTES || !map_segment(reader, position))
         return NULL;
-    long long at = position & UINT32_MAX, size = FRAME_HEADER_BYTES + length;
+    long long at = position & UINT32_MAX, size = FRAME_HEAD + length;
     reader->copied_bytes += size;
     if (at + size <= reader->data.len)
         return verified_copy((const uint8_t *)reader->data.buf + at, reader->log_id, position, length);

@@ -4,12 +4,12 @@
  */
 #include "reads.h"
 
-enum { LOGS_TABLE = 1, BATCHES_TABLE = 5, KEYS_TABLE = 11, HISTORY_TABLE = 20, LOG_KEY_BYTES = 5, MAX_TOKEN_BYTES = 256 };
+enum { MAX_TOKEN_BYTES = 256 };
 
 /* A cursor over the rows whose keys are a prefix and an offset. After a failure, it finds no row. */
 typedef struct {
     PyObject *transaction, *cursor, *item;
-    uint8_t prefix[LOG_KEY_BYTES + 2 + MAX_TOKEN_BYTES + 8];
+    uint8_t prefix[LOG_KEY + 2 + MAX_TOKEN_BYTES + 8];
     size_t prefix_size;
     Slice key, value;
     bool has_failed;
@@ -34,7 +34,7 @@ static bool get(Rows *rows, const void *key, size_t size)
 
 static void select_log(Rows *rows, uint8_t table, unsigned log_id)
 {
-    rows->prefix[0] = table, rows->prefix_size = LOG_KEY_BYTES;
+    rows->prefix[0] = table, rows->prefix_size = LOG_KEY;
     store32(rows->prefix + 1, log_id);
 }
 
@@ -63,7 +63,7 @@ static bool is_published(Rows *rows, uint64_t published, Location *batch)
 {
     if (!expect(rows, rows->value.size >= 20 && load64(rows->value.at) <= INT64_MAX))
         return false;
-    *batch = (Location){0, (int64_t)load64(rows->key.at + LOG_KEY_BYTES), (int64_t)load64(rows->value.at), load32(rows->value.at + 8)};
+    *batch = (Location){0, (int64_t)load64(rows->key.at + LOG_KEY), (int64_t)load64(rows->value.at), load32(rows->value.at + 8)};
     return (uint64_t)batch->position < published || rows->value.size > 20;
 }
 
@@ -84,7 +84,7 @@ static PyObject *find_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
     long long offset, last, max_rows, room;
     if (!PyArg_ParseTuple(arguments, "OOKILLLL", &type, &rows.transaction, &published, &log_id, &offset, &last, &max_rows, &room))
         return NULL;
-    select_log(&rows, BATCHES_TABLE, log_id);
+    select_log(&rows, T_BATCHES, log_id);
     PyObject *found = PyList_New(0), *items = found && seek(&rows, offset) ? PyObject_GetIter(rows.cursor) : NULL;
     for (; items && max_rows > 0; max_rows--) {
         Py_CLEAR(rows.item);
@@ -101,27 +101,13 @@ static PyObject *find_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
     return found ? found : decline(RUNS);
 }
 
-enum { TAIL_AT = 0, DURABLE_AT = 16, PUBLISHED_AT = 24, CATALOG_AT = 37, FLUSHES_AT = 93, POSITIONS_BYTES = 109 };
-
-/* Index.visible_positions, if the catalog has this epoch. The page's words are described in shared_page.py. */
+/* The catalog must have the search's epoch. */
 static void read_positions(Rows *rows, Search *search)
 {
-    Py_buffer page;
-    if (!expect(rows, get(rows, "\7", 1) && rows->value.size == POSITIONS_BYTES && search->epoch >= 0
-                          && load64(rows->value.at + CATALOG_AT) == (uint64_t)search->epoch))
-        return;
-    search->tail = load64(rows->value.at + TAIL_AT), search->published = load64(rows->value.at + PUBLISHED_AT);
-    if (search->published >= search->tail || !expect(rows, PyObject_GetBuffer(search->flush_words, &page, PyBUF_SIMPLE) == 0))
-        return;
-    const volatile uint64_t *words = page.buf;
-    uint64_t flushes = words[0], flushed = 0;
-    for (int at = 3; at < 7; at += 2) {
-        uint64_t end = words[at];
-        flushed = (end ^ words[at + 1]) == 0x9E3779B97F4A7C15u && end > flushed ? end : flushed;
-    }
-    PyBuffer_Release(&page);
-    if (flushed > search->published && (flushed > load64(rows->value.at + DURABLE_AT) || flushes != load64(rows->value.at + FLUSHES_AT)))
-        search->published = flushed < search->tail ? flushed : search->tail;
+    uint8_t row[POSITIONS_SIZE] = {T_POSITIONS};
+    expect(rows, get(rows, row, 1) && visible_row(rows->value, search->flush_words, row) && search->epoch >= 0 &&
+                     load64(row + AT_CATALOG) == (uint64_t)search->epoch);
+    search->tail = load64(row + AT_TAIL), search->published = load64(row + AT_PUBLISHED);
 }
 
 /* Limit the search to the log's offsets. With `is_all`, these include the ones that are not published. */
@@ -129,10 +115,10 @@ static void apply_bounds(Rows *rows, Search *search)
 {
     Location batch = {0};
     int64_t first = 0, high = 0, unpublished_end = 0;
-    select_log(rows, LOGS_TABLE, search->log_id);
-    if (get(rows, rows->prefix, LOG_KEY_BYTES) && expect(rows, rows->value.size == 24))
+    select_log(rows, T_LOGS, search->log_id);
+    if (get(rows, rows->prefix, LOG_KEY) && expect(rows, rows->value.size == 24))
         first = (int64_t)load64(rows->value.at), high = (int64_t)load64(rows->value.at + 8);
-    select_log(rows, BATCHES_TABLE, search->log_id);
+    select_log(rows, T_BATCHES, search->log_id);
     expect(rows, seek(rows, INT64_MAX)); /* at least the row of positions follows */
     while (move(rows, names.prev) && load(rows)) {
         if (is_published(rows, search->published, &batch)) {
@@ -165,13 +151,13 @@ static bool add_entries(Rows *rows, Search *search, Slice row)
 static void find_offsets(Rows *rows, Search *search)
 {
     size_t token_size = expect(rows, search->token_size <= MAX_TOKEN_BYTES) ? (size_t)search->token_size : 0;
-    select_log(rows, KEYS_TABLE, search->log_id);
-    memcpy(rows->prefix + LOG_KEY_BYTES, search->token, token_size);
-    if (!get(rows, rows->prefix, LOG_KEY_BYTES + token_size))
+    select_log(rows, T_KEYS, search->log_id);
+    memcpy(rows->prefix + LOG_KEY, search->token, token_size);
+    if (!get(rows, rows->prefix, LOG_KEY + token_size))
         return;
     PyObject *held = Py_NewRef(rows->item);
     Slice newest = rows->value;
-    select_log(rows, HISTORY_TABLE, search->log_id);
+    select_log(rows, T_HISTORY, search->log_id);
     rows->prefix[5] = (uint8_t)(token_size >> 8), rows->prefix[6] = (uint8_t)token_size, rows->prefix_size = 7 + token_size;
     memcpy(rows->prefix + 7, search->token, token_size);
     if (!search->is_backward) {
@@ -198,7 +184,7 @@ bool search_key(Search *search)
     read_positions(&rows, search);
     apply_bounds(&rows, search);
     find_offsets(&rows, search);
-    select_log(&rows, BATCHES_TABLE, search->log_id);
+    select_log(&rows, T_BATCHES, search->log_id);
     for (long long index = 0; index < search->count; index++) {
         int64_t offset = search->found[index].offset;
         if (expect(&rows, offset > batch.offset) && offset > batch.last_offset)

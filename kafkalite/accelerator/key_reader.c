@@ -90,7 +90,7 @@ static bool add_record(Page *page, Decoder *decoder, int64_t offset)
     page->leader_epoch = decoder->leader_epoch, page->append_time_bit = append_time_bit;
     for (int index = 0; is_valid && index < COLUMNS && !page->columns[index]; index++)
         is_valid = (page->columns[index] = PyList_New(0)) != NULL;
-    return is_valid && skip_to(decoder, offset) && append_record(decoder, page->columns);
+    return is_valid && skip_to(decoder, offset) && add_to_columns(decoder, page->columns);
 }
 
 static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)

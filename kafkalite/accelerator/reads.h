@@ -4,11 +4,7 @@
 #define VARARGS(function) {#function, function, METH_VARARGS, "See _c.pyi."}
 #define MAX_DECODED_BYTES (1 << 21) /* no payload of this size can exceed a limit of limits.py */
 
-enum { BATCH_HEADER_BYTES = 61, CODEC_MASK = 0x07, LOG_APPEND_TIME_BIT = 0x08, TRANSACTION_BITS = 0x30 };
 enum { OFFSETS, TIMESTAMPS, KEYS, VALUES, HEADERS, COLUMNS }; /* the fields of native.Columns */
-
-/* Some bytes. With `at` NULL, it stands for msgpack's nil. */
-typedef struct { const uint8_t *at; size_t size; } Slice;
 
 /* Where a record of a key is. find_key() returns an array of these for read_key(). */
 typedef struct { int64_t offset, last_offset, position, length; } Location;
@@ -31,17 +27,6 @@ static inline bool append_new(PyObject *list, PyObject *item)
     return is_added;
 }
 
-/* tuple.__new__(type, fields), for a NamedTuple. It takes over `fields`, which may be NULL after an error. */
-static inline PyObject *new_named(PyObject *type, PyObject *fields)
-{
-    PyObject *arguments = fields ? PyTuple_Pack(1, fields) : NULL;
-    newfunc new_tuple = (newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new);
-    PyObject *named = arguments ? new_tuple((PyTypeObject *)type, arguments, NULL) : NULL;
-    Py_XDECREF(arguments);
-    Py_XDECREF(fields);
-    return named;
-}
-
 /* decoder.c. Set `get_decompress`, and zero the rest. */
 typedef struct {
     PyObject *get_decompress, *decompress, *decompressed;
@@ -55,7 +40,7 @@ typedef struct {
 bool open_batch(Decoder *decoder, Slice batch, size_t max_bytes);
 bool skip_to(Decoder *decoder, int64_t offset);
 bool take_record(Decoder *decoder, PyObject **fields);
-bool append_record(Decoder *decoder, PyObject *const *columns);
+bool add_to_columns(Decoder *decoder, PyObject *const *columns);
 void close_decoder(Decoder *decoder);
 
 /* frame_reader.c. Set `journal` and `log_id`, and zero the rest. */

@@ -1,6 +1,7 @@
 """Topic: appends to and reads from one topic with asyncio.
 
-Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread.
+Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread, except a small
+append that has to wait for neither a lock nor a flush: switching threads would cost several times as much.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from kafkalite import accelerator
 from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
@@ -147,8 +149,15 @@ class Topic(Generic[K, V]):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._check_writable()
-        arguments = value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        commit, number = await self._context.encode(partial(self._sync._prepare_append, *arguments, delay, deliver_at))
+        engine, encoder = self._sync._handle.engine, self._sync._encoder
+        raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
+        record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+        if engine is not None and delay is deliver_at is None and self._appender.is_idle:
+            done = accelerator.c.append_record(engine, RecordMetadata, encoder, record, None)
+            if done is not None:
+                await asyncio.sleep(0)  # a loop of appends must not starve other tasks
+                return done
+        commit, number = await self._context.encode(partial(self._sync._prepare_append, *record, delay, deliver_at))
         await self._commit(commit)
         return self._sync._metadata(commit, number)
 

@@ -3,7 +3,7 @@
 import weakref
 from typing import Final, Protocol
 
-from kafkalite import config
+from kafkalite import accelerator, config
 from kafkalite.backend import Backend
 from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.system import lifecycle
@@ -22,6 +22,8 @@ class Handle:
         self.is_closed = False
         self.writer = backend.writer(config.defaults("producer"))
         """Commits appends, dead letters, and transactions without a producer."""
+        self.engine = backend.identity if accelerator.is_enabled and not (backend.is_remote or read_only) else None
+        """What `accelerator.c.append_record` appends to, if this handle may use it."""
         self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""
 

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
+from kafkalite import accelerator
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail, plural
@@ -35,7 +36,17 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, SettingInfo, Until
+from kafkalite.model import (
+    Headers,
+    OffsetRanges,
+    Position,
+    Raw,
+    Record,
+    RecordMetadata,
+    ScheduledRecord,
+    SettingInfo,
+    Until,
+)
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
@@ -212,17 +223,25 @@ class Topic(Generic[K, V]):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._handle.check_writable()
-        commit, partition = self._prepare_append(
-            value, key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset, delay, deliver_at
+        handle, encoder = self._handle, self._encoder
+        handle.check_writable()
+        raw = value if type(value) is bytes and encoder.takes_bytes else encoder.serialize_value(value)
+        raw_key = (
+            key if key is None or (type(key) is bytes and encoder.takes_bytes_as_key) else encoder.serialize_key(key)
         )
-        self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+        record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+        if handle.engine is not None and delay is deliver_at is None:
+            done = accelerator.c.append_record(handle.engine, RecordMetadata, encoder, record, DEFAULT_TIMEOUT)
+            if done is not None:
+                return done
+        commit, partition = self._prepare_append(*record, delay, deliver_at)
+        handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._metadata(commit, partition)
 
     def _prepare_append(
         self,
-        value: V,
-        key: K | None,
+        value: Raw,
+        key: Raw,
         partition: int | None,
         headers: Headers,
         timestamp_ms: int | None,
@@ -231,7 +250,7 @@ class Topic(Generic[K, V]):
         delay: float | timedelta | None,
         deliver_at: datetime | None,
     ) -> tuple[Commit, int]:
-        """Validate the arguments of `append`. Return its commit, and the record's partition."""
+        """Validate the arguments of `append`, after the serdes. Return its commit, and the record's partition."""
         state = self._state
         if self._backend.is_remote:
             self._backend.topics.recent(state)
@@ -244,7 +263,7 @@ class Topic(Generic[K, V]):
         commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, ids if due_ms else (), None)),))
         commit.schedule_ids = ids
         if expected_key_offset is not None:
-            commit.expectations = (self._encoder.expectation(log_id, (key,), expected_key_offset),)
+            commit.expectations = (self._encoder.raw_expectation(log_id, key, expected_key_offset),)
         return commit, partition
 
     def _metadata(self, commit: Commit, partition: int) -> RecordMetadata:

@@ -29,7 +29,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, serialize_column
-from kafkalite.model import Headers
+from kafkalite.model import Headers, Raw
 from kafkalite.scalars import plain
 from kafkalite.system import clock
 
@@ -188,27 +188,21 @@ class TopicEncoder(Generic[K, V]):
 
     def one(
         self,
-        value: V,
-        key: K | None,
+        raw: Raw,
+        raw_key: Raw,
         partition: int | None,
         headers: Headers,
         timestamp_ms: int | None,
         expected: int | None,
     ) -> tuple[int, SealedBatch]:
-        """Return a batch of one record, and its partition."""
+        """Return a batch of one serialized record, and its partition."""
         state = self.state
         settings, max_bytes, attributes, codec = self._plan
         if settings is not state.settings:
             settings, max_bytes, attributes, codec = self._planned()
         if expected is not None:
             self.check_expected(expected, partition)
-        is_plain = value.__class__ is bytes and self.takes_bytes
-        raw: Any = value if is_plain else self.serialize_value(value)
-        size = len(raw) if raw else 0
-        raw_key = pairs = None
-        if key is not None:
-            raw_key = self.serialize_key(key)
-            size += len(raw_key) if raw_key else 0
+        size, pairs = len(raw or b"") + len(raw_key or b""), None
         if raw_key is None and state.is_compacted:
             self.refuse_missing_key()
         if headers:
@@ -217,10 +211,7 @@ class TopicEncoder(Generic[K, V]):
         if size > max_bytes:
             self.check_size(size)
         if partition is not None:
-            try:
-                state.log_id(partition)
-            except UnknownPartitionError:
-                self.check_partition(partition)
+            self.check_partition(partition)
         elif raw_key is not None:
             if self._is_unused:
                 self._refresh_partitions()
@@ -250,13 +241,16 @@ class TopicEncoder(Generic[K, V]):
 
     def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
         """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid."""
+        raw = {None if key is None else self.serialize_key(key) for key in keys or (None,)}
+        return self.raw_expectation(log_id, raw.pop() if len(raw) == 1 else None, offset)
+
+    def raw_expectation(self, log_id: int, key: Raw, offset: int) -> Expectation:
+        """`expectation` for a serialized key."""
         if type(offset) is not int or offset < NO_RECORD:
             raise ConfigError(
                 f"expected_key_offset={offset!r} is not valid: pass the offset of the key's last record, -1 for none"
             )
-        raw = {None if key is None else self.serialize_key(key) for key in keys or (None,)}
-        key = raw.pop()
-        if raw or key is None:
+        if key is None:
             raise ConfigError("expected_key_offset= applies to one key: pass key=, or keys= that are all the same")
         return Expectation(self.state, log_id, key, offset)
 

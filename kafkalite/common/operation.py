@@ -71,7 +71,17 @@ class Cancellation(NamedTuple):
 class Operation:
     """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
 
-    __slots__ = ("appends", "decide", "end", "error", "is_done", "may_start_sequence", "offsets", "priority")
+    __slots__ = (
+        "appends",
+        "decide",
+        "end",
+        "error",
+        "expectations",
+        "is_done",
+        "may_start_sequence",
+        "offsets",
+        "priority",
+    )
 
     is_local_producer: ClassVar[bool] = False
     """Whether the records come from the Python API, and so must still pass their topic's `append_rules`."""
@@ -88,6 +98,8 @@ class Operation:
         self.priority = priority
         self.decide = decide
         """Computes `appends` from a `WritableSnapshot`, under the write lock. Only a local store sets it."""
+        self.expectations: Sequence[Expectation] = ()
+        """Its preconditions. With `decide`, that function checks them."""
         self.offsets: Sequence[int] = ()
         self.end = 0
         self.error: BaseException | None = None

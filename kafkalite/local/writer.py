@@ -42,7 +42,7 @@ class LocalWriter:
             if commit.decide is not None:
                 continue
             commit.appends = prepare_all(commit.appends)
-            if commit.expectations or commit.cancellations or (commit.appends and commit.appends[0].schedule_ids):
+            if commit.cancellations or (commit.appends and commit.appends[0].schedule_ids):
                 commit.decide = partial(
                     _if_expected, self._engine, commit.expectations, commit.appends, commit.cancellations
                 )

@@ -28,11 +28,12 @@ leaves the queue, so committing it again after an error appends it only once.
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import config
+from kafkalite import accelerator, config
 from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
@@ -46,10 +47,10 @@ from kafkalite.storage.index.producers import duplicate_offset, next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import BYTE_MASK
-from kafkalite.storage.preconditions import conflict
+from kafkalite.storage.preconditions import check_expectation, conflict
 from kafkalite.storage.replica.leadership import Leadership
-from kafkalite.storage.snapshot import Change, WritableSnapshot
-from kafkalite.system import disk
+from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
+from kafkalite.system import clock, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
@@ -58,7 +59,6 @@ CACHED_LOGS: Final = 100_000
 WITHDRAW_TIMEOUT: Final = 1.0
 FAILED_PERMANENTLY: Final = 2
 NEVER: Final = -1
-NOWHERE: Final = (0,) * len(Positions._fields)
 
 _pack_positions = index.POSITIONS_ROW.pack
 _pack_batch_key = index.BATCH_KEY.pack
@@ -140,35 +140,23 @@ class Barrier(Operation):
 
 
 class _Group:
-    """What one LMDB transaction will append: the frames from `tail` to `position`, the rows, and the new positions.
+    """What one LMDB transaction will append: the frames from `tail` to `position`, the rows, and the new positions."""
 
-    It is kept from one transaction to the next: a lone writer continues where it stopped.
-    """
-
-    __slots__ = (
-        "batches", "buffers", "bytes", "catalog", "chain", "changes", "commits", "durable", "era", "failed",
-        "flush_us", "flushes", "internal_rows", "keys", "position", "published", "records", "rows", "segment_size",
-        "spare_size", "start", "tail",
-    )  # fmt: skip
-
-    def __init__(self) -> None:
-        self.buffers: list[bytes | memoryview] = []
-        self.rows: list[tuple[bytes, bytes | None]] = []
-        self.internal_rows: list[tuple[bytes, bytes | None]] = []
-        """The rows that records of the internal logs set."""
-        self.keys: list[key_index.Entries] = []
-        self.changes: list[Change] = []
-        """What was written into the transaction already: by `decide`, and for copies."""
-        self.begin(NOWHERE)
-
-    def begin(self, before: tuple[int, ...]) -> None:
-        """Begin at the positions in the index."""
+    def __init__(self, before: tuple[int, ...]) -> None:
         (
             self.position, self.chain, self.durable, self.published, self.failed, self.era,
             self.catalog, self.segment_size, self.spare_size, self.commits, self.batches, self.records, self.bytes,
             self.flushes, self.flush_us,
         ) = before  # fmt: skip
-        self.resume()
+        self.tail = self.start = self.position
+        self.buffers: list[bytes | memoryview] = []
+        self.rows: list[tuple[bytes, bytes | None]] = []
+        self.internal_rows: list[tuple[bytes, bytes | None]] = []
+        """The rows that records of the internal logs set."""
+        self.keys: list[key_index.Entries] = []
+        self.producers: dict[tuple[int, int], ProducerState] = {}
+        self.changes: list[Change] = []
+        """What was written into the transaction already: by `decide`, and for copies."""
 
     def merge_flushed(self, flushed: Flushed) -> None:
         """Copy the flushed position from the shared page, unless it is beyond the tail."""
@@ -176,23 +164,18 @@ class _Group:
         if end <= self.tail:
             self.durable, self.published = max(self.durable, end), max(self.published, end)
 
-    def resume(self) -> None:
-        """Continue where the last transaction ended."""
-        self.tail = self.start = self.position
-        if self.rows or self.buffers:  # a roll before a duplicate batch leaves only rows; copies leave only buffers
-            self.buffers.clear()
-            self.internal_rows.clear()
-            self.keys.clear()
-            self.rows.clear()
-        if self.changes:
-            self.changes.clear()
+
+NO_GROUP: Final = _Group((0,) * len(Positions._fields))
+
+_Progress = tuple[int, int, int, int, int, int]
+"""A transaction's number, `Positions.batches` before and after it, and then the tail, `segment_size`, `spare_size`."""
 
 
 class Committer:
     """Appends operations under WRITE. Each process has one for a store, shared by its threads.
 
-    It remembers what it read from the index. LMDB numbers its transactions, so it notices when no other process wrote
-    in between: a lone writer looks nothing up. After a failed transaction it forgets everything.
+    It remembers where logs end. LMDB numbers its transactions, so it notices when another one came in between, and
+    then forgets that. `accelerator/commit.c` uses the same cache, and other private attributes.
     """
 
     def __init__(self, environment: index.Index, journal: Journal, locks: Locks, page: SharedPage) -> None:
@@ -200,23 +183,27 @@ class Committer:
         self._journal = journal
         self._write = locks.write
         self._page = page
-        self._flush_count = page.flush_count
         self._is_full = page.is_full
         self._queue: deque[Operation] = deque()
-        self._group = _Group()
         self._next = NEVER
         self._ends: dict[int, tuple[int, int]] = {}
-        self._producers: dict[tuple[int, int], ProducerState] = {}
         self._settings_epoch = -1
         self.settings: dict[str, Any] = config.defaults("store")
         self.publishes_at_once = False
         self.wants_segment = self.wants_checkpoint = False
-        self._checkpoint_check_at = 0
         self.flush_end = 0
         """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
         self._stopped_reader: index.ReadTransaction | None = None
         self.leadership: Leadership | None = None
         """In a replicated store: decides who appends, and waits for the other hosts."""
+        reading = environment.reading
+        self.fixed = (
+            locks.write.parts(), locks.flush.parts(), *map(attrgetter("_is_owned"), (locks.flush.threads, reading)),
+            reading.acquire, reading.release, environment, self._ends, self._queue, page.is_full, page.flush_words,
+            page.segment_changes, journal, journal.segments.is_single_file, clock, disk, disk.PLAIN_WRITE,
+            index.READER_CHECK_INTERVAL, checkpoint.CHECK_BATCHES,
+        )  # fmt: skip
+        """What the accelerator needs, in the order of `accelerator/commit.h`."""
 
     def submit(self, operations: Sequence[Operation], timeout: float | None) -> None:
         """Return when each operation was appended, or failed (`Operation.error`). The last one must not be done yet.
@@ -295,13 +282,38 @@ class Committer:
                     self._queue.remove(operation)
 
     def _append_some(self, operations: Sequence[Operation]) -> None:
-        """Append the first of these operations, as many as fit into one transaction.
+        """Append the first of these operations, as many as fit into one transaction, or else enlarge the index's map.
 
-        An operation leaves the queue only after it is marked done, so an interrupt in between loses none. An interrupt
-        between the commit and the mark finds in the index that the operation was committed.
+        An operation leaves the queue only after it is marked done, so an interrupt in between loses none.
         """
-        group = self._group
-        count = 0
+        try:
+            if not (accelerator.is_enabled and operations[0].decide is None and accelerator.c.append(self, operations)):
+                self._append_in_python(operations)
+            if self._queue:
+                self._dequeue()
+        except BaseException as error:
+            self._dequeue()
+            if not isinstance(error, lmdb.Error):
+                raise
+            self._index.enlarge_or_raise(error)  # `_append` tries again
+
+    def _dequeue(self) -> None:
+        while self._queue and self._queue[0].is_done:
+            self._queue.popleft()
+
+    def _plan_maintenance(self, progress: _Progress) -> None:
+        """After a transaction, still under WRITE."""
+        number, batches_before, batches, tail, segment_size, spare_size = progress
+        if not number % index.READER_CHECK_INTERVAL:
+            self._stopped_reader = self._index.check_readers(number)
+        if batches // checkpoint.CHECK_BATCHES != batches_before // checkpoint.CHECK_BATCHES:
+            self.wants_checkpoint = True
+        if not spare_size:
+            self.wants_segment = (tail & BYTE_MASK) > segment_size >> 1
+
+    def _append_in_python(self, operations: Sequence[Operation]) -> None:
+        """Make one transaction. After an interrupt, the index shows whether its operations are to be marked as done."""
+        group, count = NO_GROUP, 0
         try:
             if self.leadership is not None:
                 self.leadership.check()
@@ -309,10 +321,8 @@ class Committer:
                 # A write transaction: committed at the block's end, aborted by an exception.
                 with self._index.begin(None, None, True) as transaction:
                     number = transaction.id()
-                    if number != self._next or len(self._ends) >= CACHED_LOGS:
-                        self._refresh(transaction)
-                    if self._flush_count[0] != group.flushes:
-                        group.merge_flushed(self._page.flushed())
+                    group = self._begin(transaction, number)
+                    before = group.batches
                     count = self._build(transaction, group, operations)
                     if group.buffers:
                         self._put(transaction, group)
@@ -321,50 +331,24 @@ class Committer:
                     raise
                 self._index.enlarge_or_raise(full)
                 self._index.write(self._put_again, group)
-            self._mark_done(operations, count)
-            knows_all = group.buffers and group.catalog == self._settings_epoch
-            self._next = number + 1 if knows_all else NEVER
-            group.resume()
+            _mark_done(operations[:count])
         except BaseException as error:
-            self._next = NEVER  # before any call, at which an interrupt could skip `_clear_cache`
-            is_appended = self._is_appended(group)
-            is_confirmed = self._is_confirmed(group)
-            if is_appended:
-                self._mark_done(operations, count)
-            self._clear_cache()
-            if self.leadership is not None and is_confirmed and not is_appended:
+            if self._is_appended(group):
+                _mark_done(operations[:count])
+            elif self.leadership is not None and self._is_confirmed(group):
                 error = self.leadership.fail(error)
-            if isinstance(error, lmdb.Error) and not is_appended:
-                self._index.enlarge_or_raise(error)
-                return  # `_append` tries again
-            if isinstance(error, OutcomeUnknownError):
-                self._fail_unknown(operations, count, error)
-                return
-            raise
-        if not number % index.READER_CHECK_INTERVAL:
-            self._stopped_reader = self._index.check_readers(number)
-        if group.batches >= self._checkpoint_check_at:
-            self.wants_checkpoint, self._checkpoint_check_at = True, checkpoint.next_check(group.batches)
-        if not group.spare_size:
-            self.wants_segment = (group.position & BYTE_MASK) > group.segment_size >> 1
+            if not isinstance(error, OutcomeUnknownError):
+                raise
+            for operation in operations[:count]:  # other replicas may publish them: they must never be appended again
+                operation.error, operation.end, operation.is_done = error, 0, True
+            return
+        if group.buffers and group.catalog == self._settings_epoch:
+            self._next = number + 1
+        self._plan_maintenance((number, before, group.batches, group.position, group.segment_size, group.spare_size))
 
     def _is_confirmed(self, group: _Group) -> bool:
         """Return whether the replicas have confirmed the group's frames."""
         return self.leadership is not None and group.tail < group.position == group.published
-
-    def _mark_done(self, operations: Sequence[Operation], count: int) -> None:
-        """Mark these operations as done: their transaction is committed."""
-        for operation in operations if count == len(operations) else operations[:count]:
-            operation.is_done = True
-        queue = self._queue
-        while queue and queue[0].is_done:
-            queue.popleft()
-
-    def _fail_unknown(self, operations: Sequence[Operation], count: int, error: OutcomeUnknownError) -> None:
-        """Fail these operations permanently: other replicas may publish them, so they must never be appended again."""
-        for operation in operations[:count]:
-            operation.error, operation.end = error, 0
-        self._mark_done(operations, count)
 
     def _is_appended(self, group: _Group) -> bool:
         """After an interrupt, still under WRITE: whether the group's transaction was committed."""
@@ -372,17 +356,12 @@ class Committer:
             return False
         return self._index.positions().tail == group.position
 
-    def _clear_cache(self) -> None:
+    def _begin(self, transaction: lmdb.Transaction, number: int) -> _Group:
+        """Read where the journal ends, and what others have changed. The cache is invalid until the commit."""
+        if number != self._next or len(self._ends) >= CACHED_LOGS:
+            self._ends.clear()  # even if nothing was appended: the cleaner removes the marks of changed logs
         self._next = NEVER
-        self._group.begin(NOWHERE)
-        self._ends.clear()
-        self._producers.clear()
-
-    def _refresh(self, transaction: lmdb.Transaction) -> None:
-        """Read where the journal ends, and what other processes changed since the last read."""
         positions = index.read_positions(transaction)
-        self._producers.clear()  # even if nothing was appended: the cleaner forgets idle producers
-        self._ends.clear()  # and it removes the marks of changed logs
         if positions.flush_failed:
             raise flush_failed(positions)
         if positions.catalog != self._settings_epoch:
@@ -392,16 +371,18 @@ class Committer:
             if (bound := max(0, self.settings["max_store_bytes"])) != self._index.bound:
                 self._index.bound = bound
                 raise lmdb.MapResizedError("the map may be larger than the bound allows")
-        self._group.begin(positions)
-        self._checkpoint_check_at = checkpoint.next_check(positions.batches)
+        group = _Group(positions)
+        if self._page.flush_count[0] != group.flushes:
+            group.merge_flushed(self._page.flushed())
+        return group
 
     def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
         """Put the first operations that fit together into the group; return their number.
 
-        An operation with `decide`, and one that fails, is alone in its group: it must see what the earlier ones put.
+        One with `decide` or preconditions, and one that fails, begins a group: it must see what the earlier ones put.
         """
         for count, operation in enumerate(operations):
-            if operation.decide is not None and count:
+            if count and (operation.decide is not None or operation.expectations):
                 return count
             operation.error = None
             operation.end = group.position
@@ -416,6 +397,9 @@ class Committer:
                         add = self._add_copies
                     elif isinstance(operation, Rewrite) and operation.rolls:
                         self._roll(group, segment.UNIT, operation)
+                else:
+                    for expectation in operation.expectations:
+                        check_expectation(Snapshot(transaction, index.read_positions(transaction)), expectation)
                 if self._is_full[0] and operation.appends and operation.priority < self._is_full[0]:
                     if count:
                         return count
@@ -430,7 +414,6 @@ class Committer:
                 add(transaction, group, operation)
             except KafkaliteError as error:
                 self._ends.clear()  # it may have offsets of an append that failed
-                self._producers.clear()
                 if count:
                     return count
                 if error.retriable:  # the operation is not at fault, and nothing of it was appended
@@ -499,7 +482,9 @@ class Committer:
             _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
             offset, latest = ends.get(log_id) or _begin_log(transaction, log_id, rows)
             if producer_id >= 0:
-                repeated = self._check_sequence(transaction, log_id, batch, offset, rows, operation.may_start_sequence)
+                repeated = self._check_sequence(
+                    transaction, group, log_id, batch, offset, rows, operation.may_start_sequence
+                )
                 if repeated is not None:
                     offsets.append(repeated)
                     continue
@@ -578,6 +563,7 @@ class Committer:
     def _check_sequence(
         self,
         transaction: lmdb.Transaction,
+        group: _Group,
         log_id: int,
         batch: SealedBatch,
         offset: int,
@@ -586,7 +572,7 @@ class Committer:
     ) -> int | None:
         """Check a batch's sequence: return the offset of a duplicate batch, or remember a new one."""
         producer = (log_id, batch.producer_id)
-        state = self._producers.get(producer) or index.producer_state(transaction, *producer)
+        state = group.producers.get(producer) or index.producer_state(transaction, *producer)
         if state is None and not may_start:
             raise SequenceError(
                 f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch is missing: "
@@ -594,22 +580,28 @@ class Committer:
             )
         repeated = duplicate_offset(state, batch) if batch.base_sequence >= 0 else None  # a marker has no sequence
         if repeated is None and (state := next_state(state, batch, offset)) is not None:
-            self._producers[producer] = state
+            group.producers[producer] = state
             rows.append((_pack_producer_key(index.PRODUCER, *producer), state.encode()))
         return repeated
+
+    def _write_frames(self, start: int, buffers: Sequence[bytes | memoryview], end: int, is_last: bool = False) -> None:
+        """Write frames to the journal. `is_last` says that the transaction's commit is the next step."""
+        try:
+            self._journal.write(start, buffers, end - start)
+            if self.publishes_at_once:  # otherwise the flush checks
+                self._journal.check_linked(end >> segment.NUMBER_SHIFT)
+        except OSError as error:
+            if isinstance(error, FileNotFoundError):
+                self._journal.check_linked(segment.number_of(end))
+            raise _append_failed(error) from error
+        if is_last and disk.on_step is not None:
+            disk.step("index commit")
 
     def _put(self, transaction: lmdb.Transaction, group: _Group) -> None:
         """Write the group's frames, unless that is done, then its rows and the new positions."""
         end = group.position
         if group.buffers:
-            try:
-                self._journal.write(group.start, group.buffers, end - group.start)
-                if self.publishes_at_once:  # otherwise the flush checks
-                    self._journal.check_linked(end >> segment.NUMBER_SHIFT)
-            except OSError as error:
-                if isinstance(error, FileNotFoundError):
-                    self._journal.check_linked(segment.number_of(end))
-                raise _append_failed(error) from error
+            self._write_frames(group.start, group.buffers, end)
             group.bytes += end - group.start
             if self.leadership is not None:
                 self.leadership.confirm(end, group.chain)
@@ -645,6 +637,11 @@ class Committer:
         for change in group.changes:
             change(transaction)
         self._put(transaction, group)
+
+
+def _mark_done(operations: Sequence[Operation]) -> None:
+    for operation in operations:
+        operation.is_done = True
 
 
 def _begin_log(transaction: lmdb.Transaction, log_id: int, rows: ledger.Rows) -> tuple[int, int]:

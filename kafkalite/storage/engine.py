@@ -129,7 +129,7 @@ class Engine:
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
                 self.index, self.journal, self.locks, opened.page,
-                lambda: opening.mark_failed(self.place, self._opened.fd),
+                lambda: opening.mark_failed(self.place, self._opened.fd), self.committer.fixed,
             )  # fmt: skip
         # Only now: the other threads of a forked child read these without a lock.
         self._needs_reopening, self._is_ready = False, not opened.is_read_only
@@ -188,33 +188,37 @@ class Engine:
                     committer.submit(operations, timeout)
                 except (NeedsSpace, StoreFailedError) as error:
                     self._submit_again(operations, error, Deadline(timeout))
-            if committer.publishes_at_once or not waits:
-                self._needs_flush = True
-                if not self._flush_is_due and committer.settings["durability"] != "none":
-                    self._flush_later()
-                if committer.flush_end > self._flushed_end:
-                    self._flush_for_topics(operations, Deadline(timeout))
-            else:
-                self.flusher.wait(operations[-1].end, Deadline(timeout))
+            if committer.flush_end > self._flushed_end:
+                self._flush_for_topics(operations, Deadline(timeout))
+            grown = [append.log_id for one in operations if type(one) is not Trim for append in one.appends]
+            self._finish(operations[-1].end, grown, timeout, waits)
         except BaseException as failure:
             if isinstance(failure, KafkaliteError):
                 disk.release_files(failure)  # deliveries store the error, and can outlive the store
             if operations[0].is_done:
                 self._publish_later(max(one.end for one in operations))
             raise
+
+    def _finish(self, end: int, log_ids: Sequence[int], timeout: float | None, waits: bool = True) -> None:
+        """After an append up to position `end`, also by `accelerator/record.c`: flush, and wake the logs' readers."""
+        committer = self.committer
+        if committer.publishes_at_once or not waits:
+            self._needs_flush = True
+            if not self._flush_is_due and committer.settings["durability"] != "none":
+                self._flush_later()
+        else:
+            self.flusher.wait(end, Deadline(timeout))
         if committer.wants_segment:
             self.allocator.prepare_later()
         if committer.wants_checkpoint:
             self.checkpoint_later()
-        armed = self._armed
         try:
             if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
-            for operation in operations:
-                for append in operation.appends:
-                    if armed[append.log_id & ARMED_MASK] and not isinstance(operation, Trim):  # a reader may wait
-                        self.wakeup.notify([append.log_id for one in operations for append in one.appends])
-                        return
+            for log_id in log_ids:
+                if self._armed[log_id & ARMED_MASK]:  # a reader may wait
+                    self.wakeup.notify(log_ids)
+                    return
         except ValueError:  # closed meanwhile: no reader of this process waits anymore
             pass
 

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import lmdb
 
+from kafkalite import accelerator
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -51,8 +52,10 @@ class Flusher:
     """Flushes for one store in one process; `mark_failed` records in the superblock that a flush cannot be repaired."""
 
     def __init__(
-        self, environment: Index, journal: Journal, locks: Locks, page: SharedPage, mark_failed: Callable[[], None]
-    ) -> None:
+        self, environment: Index, journal: Journal, locks: Locks, page: SharedPage, mark_failed: Callable[[], None],
+        fixed: tuple[object, ...],
+    ) -> None:  # fmt: skip
+        self._fixed = fixed
         self._index = environment
         self._journal = journal
         self._locks = locks
@@ -113,6 +116,8 @@ class Flusher:
             ahead = due_ns - clock.awake_ns()
             if 0 < ahead < MAX_TRUST_NS:
                 return ahead * 1e-9
+        elif accelerator.is_enabled and accelerator.c.flush(self._fixed, self, end, deadline):
+            return None
         flush, a_while = self._locks.flush, self._last_ns * 0.5e-9
         if flush.is_held and not is_free_within(flush.threads, min(a_while, deadline.left())):
             return a_while
@@ -156,7 +161,7 @@ class Flusher:
         if not has_all:
             self._change(deadline, Positions.after, self._page.flushed())
 
-    def _flush(self, start: int, end: int, deadline: Deadline, *, again: bool) -> None:
+    def _flush(self, start: int, end: int, deadline: Deadline, again: bool) -> None:
         """Flush [start, end), after writing it `again` if necessary; a failure is recorded in the index."""
         try:
             if again:

@@ -20,6 +20,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, cast
 
+from kafkalite import accelerator
 from kafkalite.errors import (
     KafkaliteError,
     NotAStoreError,
@@ -206,6 +207,10 @@ def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: i
         _write_rest(fd, buffers, position, written)
 
 
+PLAIN_WRITE: Final = (write, _pwritev) if native.NAME == "Linux" else None
+"""Unless a test has replaced one of these or set `on_step`, the accelerator makes their system call by itself."""
+
+
 def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written: int) -> None:
     rest = deque(memoryview(buffer) for buffer in buffers)
     while True:
@@ -310,6 +315,8 @@ def truncate(fd: int, size: int) -> None:
 
 file_size = native.file_size
 known_path = native.known_path
+is_linked = accelerator.c.is_linked if accelerator.is_enabled and native.NAME == "Linux" else None
+"""A cheap test that an open file has a name, if there is one. False may also mean that this is unknown."""
 
 
 class OpenFile:

@@ -142,6 +142,11 @@ class ProcessLock:
                 self.is_held = False
                 self.release()
 
+    def parts(self) -> tuple[object, ...] | None:
+        """Return what `accelerator/locks.c` needs to hold the lock. None under gevent, whose locks are Python code."""
+        parts = self, self.threads.acquire, self.threads.release, self._take, self._record_holder, self.release
+        return parts if type(self.threads).__module__ == "_thread" else None
+
     def take(self, timeout: float | None) -> None:
         """Exclude other processes until `release`, or until the descriptor is closed. Raises `StoreBusyError`."""
         try:

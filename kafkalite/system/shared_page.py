@@ -84,8 +84,8 @@ class SharedPage:
         """By log id modulo its size: 1 while a reader sleeps, perhaps on that log."""
         self._holders = memoryview(self._map)[_HOLDERS : _HOLDERS + 4 * LOCKS].cast("I")
         self.lock_file = self._words(_LOCK_FILE, 1)
-        self.flush_words = self._flush = self._words(_FLUSH, 7)
-        self.flush_count = self._flush[_COUNT : _COUNT + 1]
+        self.flush_words = self._words(_FLUSH, 7)
+        self.flush_count = self.flush_words[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
         self.schedule_changes = self._words(_SCHEDULE, 1)
         self.segment_changes = self._words(_SPACE, 1)
@@ -108,13 +108,13 @@ class SharedPage:
     def set_flush_due(self, due_ns: int) -> None:
         """Record when the flush that is starting is expected to finish."""
         try:
-            self._flush[_DUE] = due_ns
+            self.flush_words[_DUE] = due_ns
         except ValueError:  # already closed; `contextlib.suppress` would add three calls to every flush
             return
 
     def set_flushed(self, end: int, took_us: int) -> None:
         """Record that everything before `end` was flushed. The caller holds FLUSH."""
-        flush = self._flush
+        flush = self.flush_words
         try:
             self._set_end(flush[_COUNT], end)
             flush[_TOOK] += took_us
@@ -125,27 +125,27 @@ class SharedPage:
 
     def _set_end(self, turn: int, end: int) -> None:
         at = _ENDS + (turn & 1) * 2
-        self._flush[at] = end
-        self._flush[at + 1] = end ^ _CHECK
+        self.flush_words[at] = end
+        self.flush_words[at + 1] = end ^ _CHECK
 
     def begin_flushed(self, flushed: Flushed) -> None:
         """Copy the flushed position from the index if the page's is older. The caller has sole access to the store."""
         if self.flushed().end < flushed.end:
-            self._flush[_COUNT], self._flush[_TOOK] = flushed.count, flushed.took_us
+            self.flush_words[_COUNT], self.flush_words[_TOOK] = flushed.count, flushed.took_us
             self._set_end(flushed.count - 1, flushed.end)
 
     def flushed(self) -> Flushed:
         """Return the flushed position and the counters, or zeros if the page is closed."""
         try:
-            count = self._flush[_COUNT]  # read before the end: a newer end does no harm
-            return Flushed(self.flush_state()[0], count, self._flush[_TOOK])
+            count = self.flush_words[_COUNT]  # read before the end: a newer end does no harm
+            return Flushed(self.flush_state()[0], count, self.flush_words[_TOOK])
         except ValueError:
             return Flushed(0, 0, 0)
 
     def flush_state(self) -> tuple[int, int]:
         """Return the position before which everything is durable and visible, and the current flush's due time."""
         try:
-            _, _, due_ns, one, check, other, other_check = self._flush.tolist()
+            _, _, due_ns, one, check, other, other_check = self.flush_words.tolist()
         except ValueError:
             return 0, 0
         return max(one if one ^ check == _CHECK else 0, other if other ^ other_check == _CHECK else 0), due_ns
@@ -174,7 +174,7 @@ class SharedPage:
 
     def close(self) -> None:
         """Close the map."""
-        words = self.lock_file, self.flush_count, self._flush, self.schedule_changes, self.epochs
+        words = self.lock_file, self.flush_count, self.flush_words, self.schedule_changes, self.epochs
         for view in (self._holders, self.armed, self.segment_changes, self.claims, self.is_full, *words):
             view.release()
         if isinstance(self._map, disk.Map):

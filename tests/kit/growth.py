@@ -1,8 +1,7 @@
 """Makes the index's map too small, so that write transactions are repeated."""
 
-import contextlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 import lmdb
@@ -15,6 +14,26 @@ TINY: Final = 1 << 16
 """A map of four pages on the platform with the largest pages."""
 
 
+class _Transaction:
+    """A write transaction that is aborted if `before_commit` raises."""
+
+    def __init__(self, transaction: lmdb.Transaction, before_commit: Callable[[], None]) -> None:
+        self._transaction, self._before_commit = transaction, before_commit
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transaction, name)
+
+    def __enter__(self) -> lmdb.Transaction:
+        return self._transaction
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        (self.abort if kind else self.commit)()
+
+    def commit(self) -> None:
+        with self._transaction:
+            self._before_commit()
+
+
 def repeat_every_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """In indexes that are opened from now on, every other write transaction finds the map full when it commits."""
     opening, enlarge = Index.__init__, IndexMap.enlarge
@@ -24,16 +43,13 @@ def repeat_every_write(monkeypatch: pytest.MonkeyPatch) -> None:
         opening(self, *arguments, **options)
         is_full = itertools.cycle((True, False))
 
-        @contextlib.contextmanager
-        def failing() -> Iterator[lmdb.Transaction]:
-            with self.env.begin(write=True) as transaction:
-                yield transaction
-                if next(is_full):
-                    injected.add(self.map)
-                    raise lmdb.MapFullError("injected")
+        def before_commit() -> None:
+            if next(is_full):
+                injected.add(self.map)
+                raise lmdb.MapFullError("injected")
 
         def begin(_db: None = None, _parent: None = None, write: bool = False) -> Any:
-            return failing() if write else self.env.begin()
+            return _Transaction(self.env.begin(write=True), before_commit) if write else self.env.begin()
 
         monkeypatch.setattr(self, "begin", begin)
 

@@ -42,6 +42,13 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Sanitized:
     return run
 
 
+@pytest.mark.parametrize("count", [500, pytest.param(10_000, marks=pytest.mark.full)])
+def test_commits_are_memory_safe(sanitized: Sanitized, tmp_path: Path, seed: int, count: int) -> None:
+    sanitized(
+        f"from tests.kit.random_commits import *; compare(Path({str(tmp_path)!r}, 'c'), {seed}, {count}, 'commit')"
+    )
+
+
 @pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.full)])
 def test_the_check_of_kafka_batches_is_memory_safe(sanitized: Sanitized, seed: int, cases: int) -> None:
     valid = sanitized(f"from tests.default.formats.records.test_v2_scan import *; print(compare({seed}, {cases}))")

@@ -59,6 +59,7 @@ from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
 import lmdb
 import msgpack
 
+from kafkalite import accelerator
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.log import log
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
@@ -341,10 +342,13 @@ class Index:
 
     def visible_positions(self, transaction: lmdb.Transaction) -> Positions:
         """Return the journal's positions for readers: they include flushes that the index does not have yet."""
-        positions = read_positions(transaction)
-        if self._page is None:
-            return positions
-        flushed = self._page.flushed()
+        if (page := self._page) is None:
+            return read_positions(transaction)
+        if accelerator.is_enabled and (
+            row := accelerator.c.visible_positions(transaction.get(POSITIONS), page.flush_words)
+        ):
+            return _new(Positions, _unpack_positions(row))
+        positions, flushed = read_positions(transaction), page.flushed()
         is_known = flushed.end <= positions.durable and flushed.count == positions.flushes
         return positions if is_known else positions.after(flushed)
 

@@ -108,8 +108,8 @@ class Journal:
 
     def flush(self, start: int, end: int) -> None:
         """Return when all of [start, end) is on disk; raises OSError if the flush fails."""
-        first = segment.number_of(end if self.segments.is_single_file else start)
-        for number in range(first, segment.number_of(end) + 1):
+        first = (end if self.segments.is_single_file else start) >> NUMBER_SHIFT
+        for number in range(first, (end >> NUMBER_SHIFT) + 1):
             try:
                 fd, _, _held = self._file(number)
                 disk.flush(fd)
@@ -123,7 +123,8 @@ class Journal:
         """
         root = self.segments.root
         if self.segments.is_single_file:
-            (root.check_exists if is_flushed else root.verified)()
+            if disk.is_linked is None or not disk.is_linked((_file := root.file()).fd):
+                (root.check_exists if is_flushed else root.verified)()
             return
         directory = root.file()
         modified_ns = disk.modified_ns(directory.fd)

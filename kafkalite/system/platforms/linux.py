@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from kafkalite import accelerator
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
 
@@ -38,6 +39,7 @@ _TCP_ESTABLISHED, _TCP_LISTEN = "01", "0A"
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
 
+_set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
 pwritev = os.pwritev
 flush = os.fdatasync
 flush_directory = os.fsync
@@ -92,12 +94,12 @@ def _flock(kind: int, byte: int, count: int = 1) -> bytes:
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
     return functools.partial(
-        fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK, byte, count)
+        _set_lock, fd, _SET_LOCK, _flock(fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK, byte, count)
     )
 
 
 def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
-    return functools.partial(fcntl.fcntl, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte, count))
+    return functools.partial(_set_lock, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte, count))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:

@@ -9,6 +9,7 @@ from typing import Any, Self
 
 import pytest
 
+from kafkalite import accelerator
 from kafkalite.common.operation import Append, Operation
 from kafkalite.storage import catalog_changes, commit
 from kafkalite.storage.engine import Engine
@@ -110,7 +111,7 @@ def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, 
         if interrupt.moments < at:
             break
         at += 1
-    assert at > 50
+    assert at > (15 if takes_all and accelerator.is_enabled else 50)  # C has no such moments
 
 
 @pytest.mark.slow

@@ -49,7 +49,7 @@ def test_torn_flushed_position_falls_back_to_the_previous_one(
     for flush in range(1, flushes + 1):
         one.set_flushed(flush + 1 << 32, 0)
     before = other.flushed()
-    one._flush = Killed(one._flush, words)  # type: ignore[assignment]
+    one.flush_words = Killed(one.flush_words, words)  # type: ignore[assignment]
     with pytest.raises(Killed.Error):
         one.set_flushed(1 << 40, 0)
     after = other.flushed()

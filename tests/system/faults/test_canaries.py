@@ -62,7 +62,7 @@ def publish_before_the_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     """Show to readers what a flush is only about to cover."""
     sound = Flusher._flush
 
-    def shown(self: Flusher, start: int, end: int, deadline: Deadline, *, again: bool) -> None:
+    def shown(self: Flusher, start: int, end: int, deadline: Deadline, again: bool) -> None:
         self._change(deadline, lambda now: now._replace(published=end))
         sound(self, start, end, deadline, again=again)
 

@@ -331,7 +331,7 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
     leaders: list[Flusher] = []
     flush, note = Flusher._flush, SharedPage.set_flushed
 
-    def seen(self: Flusher, start: int, end: int, deadline: Deadline, *, again: bool) -> None:
+    def seen(self: Flusher, start: int, end: int, deadline: Deadline, again: bool) -> None:
         leaders.append(self)
         flush(self, start, end, deadline, again=again)
 
