@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import jobs, queues, replicas, report
+from tests.benchmarks import jobs, lone, queues, replicas, report
 
 
 @pytest.mark.needs("etcd")
@@ -35,6 +35,12 @@ def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, dja
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user
             assert not (process / "cwd").readlink().is_relative_to(stores)
+
+
+def test_lone_jobs_and_transactions_are_measured(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert lone.main(["--rounds", "1", "--count", "2", "--directory", str(tmp_path)]) == 0
+    assert capsys.readouterr().out.count("flushed ") == 2 * len(lone.ROWS)
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(("numbers", "problem"), [((0, 2), r"not run: \[1\]"), ((0, 1, 1, 2), r"than once: \[1\]")])

@@ -1,0 +1,198 @@
+"""`python -m tests.benchmarks.lone` measures one job, or one small transaction, at a time, within 30 seconds.
+
+Jobs are compared with huey on SQLite, and transactions with SQLite, in alternating rounds. A worker pool gets its next
+job only when it is idle again. Its CPU time includes that of all its processes, which is read from Linux's `/proc`.
+"""
+
+import argparse
+import contextlib
+import fcntl
+import itertools
+import platform
+import sqlite3
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import kafkalite
+from tests.benchmarks import jobs, queues, report
+from tests.kit.procs import AckFile
+
+VALUE: Final = bytes(100)
+PAUSE_S: Final = 0.004
+"""The pause after each job of a pool."""
+
+Measure = Callable[[int], tuple[float, float]]
+"""Repeats an operation, and returns the CPU time and the wall time of one, in nanoseconds."""
+System = Callable[[Path, bool], AbstractContextManager[Measure]]
+
+
+def timed(operation: Callable[[], object], count: int) -> tuple[float, float]:
+    cpu, wall = time.process_time_ns(), time.monotonic_ns()
+    for _ in range(count):
+        operation()
+    return (time.process_time_ns() - cpu) / count, (time.monotonic_ns() - wall) / count
+
+
+def connect(directory: Path, durable: bool) -> kafkalite.Store:
+    return kafkalite.connect(directory / "store.klite", durability="commit" if durable else "interval")
+
+
+@contextlib.contextmanager
+def our_job(directory: Path, durable: bool, *, commits: bool) -> Iterator[Measure]:
+    with connect(directory, durable) as store, store.share_group("workers", topic := store.topic("jobs")) as group:
+
+        def job() -> None:
+            topic.append(VALUE)
+            [record] = group.poll()
+            if commits:
+                group.accept(record)
+                group.commit()
+
+        yield partial(timed, job)
+
+
+@contextlib.contextmanager
+def huey_job(directory: Path, durable: bool) -> Iterator[Measure]:
+    from huey import SqliteHuey
+
+    app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, results=False)
+    enqueue = app.task()(lambda _: None)
+    with contextlib.closing(app.storage):
+        yield partial(timed, lambda: (enqueue(VALUE), app.execute(app.dequeue())))
+
+
+def cpu_ns_in(directory: Path) -> int:
+    """Return the CPU time of the processes that run in a directory."""
+    total = 0
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has exited, or belongs to another user
+            if (process / "cwd").readlink() == directory:
+                total += time.clock_gettime_ns(~int(process.name) << 3 | 2)  # as `clock_getcpuclockid` computes it
+    return total
+
+
+@contextlib.contextmanager
+def pool(queue: type[queues.Queue], directory: Path, durable: bool) -> Iterator[Measure]:
+    numbers = itertools.count()
+    with queue.opened(directory, durable=durable) as client, jobs.workers(queue, directory, durable=durable) as wait:
+        with (directory / queues.GATE).open("w") as gate:
+            fcntl.flock(gate, fcntl.LOCK_EX)
+            for number in itertools.islice(numbers, queues.WORKERS):
+                client.enqueue(number)
+                wait(number + 1)
+
+        def measure(count: int) -> tuple[float, float]:
+            cpu, enqueued = -cpu_ns_in(directory), {}
+            for number in itertools.islice(numbers, count):
+                enqueued[number] = time.monotonic_ns()
+                cpu += int(timed(partial(client.enqueue, number), 1)[0])
+                time.sleep(PAUSE_S)
+            wait(total := max(enqueued) + 1)
+            cpu += cpu_ns_in(directory)
+            started = jobs.start_times(AckFile(directory / queues.STARTS).read(), total)
+            return cpu / count, statistics.median(started[number] - at for number, at in enqueued.items())
+
+        yield measure
+
+
+@contextlib.contextmanager
+def our_transaction(kind: str, directory: Path, durable: bool) -> Iterator[Measure]:
+    with connect(directory, durable) as store, contextlib.ExitStack() as stack:
+        orders, outbox, group = store.topic("orders", key_index=kind == "get"), store.topic("outbox"), None
+        if kind == "offsets":
+            store.topic("inbox").append_many([b""] * 100_000)
+            group = stack.enter_context(store.consumer_group("copier", "inbox", enable_auto_commit=False))
+        records = iter(group or ())
+
+        def transact() -> None:
+            next(records, None)
+            with store.transaction(group) as transaction:
+                if kind == "get":
+                    transaction.get(orders, b"key")
+                transaction.send(orders, VALUE, key=b"key")
+                transaction.send(outbox, VALUE)
+
+        yield partial(timed, transact)
+
+
+@contextlib.contextmanager
+def sqlite_transaction(kind: str, directory: Path, durable: bool) -> Iterator[Measure]:
+    with contextlib.closing(sqlite3.connect(directory / "sqlite.db", isolation_level=None)) as database:
+        database.executescript(
+            f"PRAGMA journal_mode=WAL; PRAGMA synchronous={'FULL' if durable else 'NORMAL'};"
+            "CREATE TABLE orders (key, value); CREATE TABLE outbox (value); CREATE TABLE offsets AS SELECT 0 AS next;"
+        )
+        if kind == "get":
+            database.execute("CREATE INDEX by_key ON orders (key)")
+
+        def transact() -> None:
+            database.execute("BEGIN IMMEDIATE")
+            if kind == "get":
+                database.execute("SELECT * FROM orders WHERE key = ? ORDER BY rowid DESC LIMIT 1", [b"key"]).fetchall()
+            database.execute("INSERT INTO orders VALUES (?, ?)", (b"key", VALUE))
+            database.execute("INSERT INTO outbox VALUES (?)", (VALUE,))
+            if kind == "offsets":
+                database.execute("UPDATE offsets SET next = next + 1")
+            database.execute("COMMIT")
+
+        yield partial(timed, transact)
+
+
+ROWS: Final[dict[str, tuple[System, System]]] = {
+    "job: append, poll": (partial(our_job, commits=False), huey_job),
+    "job: append, poll, accept, commit": (partial(our_job, commits=True), huey_job),
+    "job: worker pool": (partial(pool, queues.Kafkalite), partial(pool, queues.Huey)),
+    "transaction: two records": (partial(our_transaction, "plain"), partial(sqlite_transaction, "plain")),
+    "transaction: with a lookup": (partial(our_transaction, "get"), partial(sqlite_transaction, "get")),
+    "transaction: with offsets": (partial(our_transaction, "offsets"), partial(sqlite_transaction, "offsets")),
+}
+
+
+@dataclass
+class Outcome:
+    """The CPU time and the wall time of both systems, by row and round."""
+
+    rows: dict[str, list[tuple[float, ...]]] = field(default_factory=dict)
+
+    def table(self) -> list[list[str]]:
+        lines = [["µs", "kafkalite, CPU", "kafkalite, wall", "peer, CPU", "peer, wall"]]
+        for name, rounds in self.rows.items():
+            lines.append([name, *(report.number(statistics.median(one) / 1000) for one in zip(*rounds, strict=True))])
+        return lines
+
+    def notes(self) -> Iterator[str]:
+        yield (
+            f"Medians, with Python {platform.python_version()}. The peer is huey {queues.Huey.version()} for jobs, and "
+            "SQLite for transactions. huey deletes a job before it runs, so it writes no acknowledgment. A pool has "
+            f"{queues.WORKERS} workers, and its wall time ends when the job starts. Its jobs are {PAUSE_S * 1000:g} ms "
+            f"apart, and huey's CPU time includes polling every {queues.POLL_S * 1000:g} ms."
+        )
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.lone", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5, metavar="N", help="default: %(default)s")
+    parser.add_argument("--count", type=int, default=50, metavar="N", help="in each round; default: %(default)s")
+    parser.add_argument("--only", default="", metavar="TEXT", help="measure the rows whose names contain this")
+    parser.add_argument("--directory", default="/var/tmp", metavar="PATH", help="for stores; default: %(default)s")
+    options, outcome = parser.parse_args(arguments), Outcome()
+    for (level, durable), (name, systems) in itertools.product(jobs.LEVELS.items(), ROWS.items()):
+        if options.only not in (title := f"{level} {name}"):
+            continue
+        with contextlib.ExitStack() as stack:
+            enter, place = stack.enter_context, partial(tempfile.TemporaryDirectory, dir=options.directory)
+            ours, peer = (enter(system(Path(enter(place())).resolve(), durable)) for system in systems)
+            outcome.rows[title] = [(*ours(options.count), *peer(options.count)) for _ in range(options.rounds)]
+    report.show(outcome)
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
