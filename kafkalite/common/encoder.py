@@ -300,6 +300,12 @@ class TopicEncoder(Generic[K, V]):
             append_time_ms=clock.now_ms() if base_timestamp < 0 else None,
         )
 
+    def seal_one(self, value: Raw, key: Raw, timestamp_ms: int, headers: HeaderTuple | None, codec: int) -> SealedBatch:
+        """`seal` for one record with a valid timestamp."""
+        _, _, attributes, forced = plan if (plan := self._plan)[0] is self.state.settings else self._planned()
+        stamp = clock.now_ms() if attributes else timestamp_ms
+        return native.encode_one(value, key, stamp, headers or None, attributes, codec if forced is None else forced)
+
     def many(
         self,
         values: Iterable[V],

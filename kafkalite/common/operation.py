@@ -44,6 +44,8 @@ class Prepared(NamedTuple):
     """The entries of the key index by row, as if the batch were at offset 0."""
     scheduled: Sequence[bytes] = ()
     """The values for the log of delayed records."""
+    rows: Sequence[tuple[bytes, bytes | None]] = ()
+    """The rows that a batch of an internal log sets."""
 
 
 class Append(NamedTuple):

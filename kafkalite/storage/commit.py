@@ -420,8 +420,8 @@ class Committer:
                     raise
                 operation.error = error
                 return 1
-            if operation.decide is not None:
-                return 1
+            if operation.decide is not None:  # it may have been set only now, to withdraw the operation
+                return count + 1
         return len(operations)
 
     def _roll(self, group: _Group, needed: int, operation: Operation) -> None:
@@ -503,7 +503,8 @@ class Committer:
             last_offset = offset + last_delta
             rows.append((_pack_batch_key(index.BATCH, log_id, last_offset), _pack_batch_row(position, length, latest)))
             if log_id < FIRST_USER_LOG:
-                internal_rows += (facts := internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload))
+                facts = prepared.rows if prepared else internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
+                internal_rows += facts
                 if log_id == CATALOG_LOG and not catalog.only_trims(facts):
                     catalog_end = last_offset + 1
             elif topic is not None and topic.settings["key_index"]:

@@ -608,7 +608,9 @@ class Engine:
         """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its
         name.
         """
-        self.read(Snapshot.refresh, topic)
+        with self.reading, self.index.snapshot() as transaction:
+            if topic.epoch != (epoch := index.read_positions(transaction).catalog):
+                catalog.revalidate(transaction, topic, epoch)
         return topic
 
     def settings(self) -> dict[str, Any]:

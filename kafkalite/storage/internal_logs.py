@@ -20,9 +20,10 @@ from typing import Final
 
 import lmdb
 
+from kafkalite.common.operation import Append, Prepared
 from kafkalite.common.scheduled import id_of
 from kafkalite.errors import CorruptRecordError
-from kafkalite.formats.records import native
+from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE, SealedBatch, parse
 from kafkalite.storage import batch_reads, catalog
@@ -80,7 +81,7 @@ def records_of(
 
 def state_key(log_id: int, key: bytes) -> bytes:
     """Return the row of a record's key."""
-    return index.STATE + bytes((log_id,)) + key
+    return index.STATE + log_id.to_bytes() + key
 
 
 def state(transaction: lmdb.Transaction, log_id: int, key: bytes) -> bytes | None:
@@ -97,13 +98,22 @@ def states(
         yield key[len(table) :], value
 
 
-def has_state(transaction: lmdb.Transaction, log_id: int) -> bool:
-    """Return whether any key of a log has a value."""
-    return next(states(transaction, log_id, b""), None) is not None
+def has_state(transaction: lmdb.Transaction, log_id: int, prefix: bytes = b"") -> bool:
+    """Return whether any key of a log that begins with `prefix` has a value."""
+    cursor, start = transaction.cursor(), state_key(log_id, prefix)
+    return cursor.set_range(start) and cursor.key()[: len(start)] == start
 
 
 def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
     """Return records as a batch of one of the logs 1 to 4."""
+    if len(records) == 1:
+        return native.encode_one(records[0][1], records[0][0], clock.now_ms(), None, 0, compression.NONE)
     return native.encode(
         [value for _, value in records], keys=[key for key, _ in records], base_timestamp=clock.now_ms()
     )
+
+
+def append_of(log_id: int, records: Sequence[KeyedRecord]) -> Append:
+    """Return the append of records to one of the logs 1 to 3, with its `rows`, so that the commit decodes nothing."""
+    prepared = Prepared((), None, (), [(state_key(log_id, key), value) for key, value in records])
+    return Append(log_id, batch_of(records), None, None, (), prepared)

@@ -60,6 +60,6 @@ def stored_bytes(append: Append) -> int:
     """Return about how many bytes a prepared append adds to the journal and the key index."""
     if append.prepared is None or append.topic is None:
         return append.batch.size
-    _, keys, scheduled = append.prepared
+    _, keys, scheduled, _ = append.prepared
     rows = sum(len(row) + key_index.ENTRY.size * len(some) for row, some in (keys or {}).items())
     return append.batch.size + rows + sum(map(len, scheduled))

@@ -189,6 +189,10 @@ class Snapshot:
         """Return the last value of a key in an internal log."""
         return internal_logs.state(self.lmdb_transaction, log_id, key)
 
+    def has_state(self, log_id: int, prefix: bytes) -> bool:
+        """Return whether `states` would yield any key."""
+        return internal_logs.has_state(self.lmdb_transaction, log_id, prefix)
+
     def states(self, log_id: int, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of an internal log that start with `prefix`, in order after `after`, with their values."""
         return internal_logs.states(self.lmdb_transaction, log_id, prefix, after)

@@ -33,6 +33,8 @@ class Cost:
     """Index rows that its scans read. Lookups by key count as calls."""
     calls: int = 0
     """Function calls, and resumptions of generators and coroutines."""
+    called: Counter[str] = field(default_factory=Counter, repr=False)
+    """The same by qualified name."""
     by_function: Counter[CodeType] = field(default_factory=Counter, repr=False)
 
     @property
@@ -53,6 +55,7 @@ def metered() -> Iterator[Measure]:
         if current is None or not frame.f_code.co_filename.startswith(PACKAGE):
             return None
         current.calls += 1
+        current.called[frame.f_code.co_qualname] += 1
         current.rows += frame.f_code in SCANS
         return on_line
 

@@ -144,7 +144,7 @@ def record_join(engine: Engine, group_id: str, names: Iterable[str], may_read: C
 
 
 def _appends(records: list[KeyedRecord]) -> list[Append]:
-    return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
+    return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
 
 def alter_settings(engine: Engine, group_id: str, changes: Mapping[str, Any]) -> None:

@@ -269,7 +269,7 @@ class HeartbeatService:
                 all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_slot(group_id)))
                 groups.add(group_id)
             records = [record for stepped in all_stepped for record in stepped.records]
-            return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
+            return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
         found = self.engine.read(lambda snapshot: members_of(snapshot, names))
         if not found:

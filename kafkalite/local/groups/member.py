@@ -354,7 +354,7 @@ class Membership:
             found[:] = [loaded.group]
             self._initial_topics = loaded.initial_topics
             seen = snapshot.version() - (not stepped.records)  # an empty transaction's number is reused
-            return [Append(OFFSETS_LOG, internal_logs.batch_of(stepped.records))] if stepped.records else []
+            return [internal_logs.append_of(OFFSETS_LOG, stepped.records)] if stepped.records else []
 
         self._engine.decide(decide, waits=False)
         stepped.settle(self._engine.member_files)
@@ -546,9 +546,9 @@ class Membership:
             selected.update(select(snapshot))
             if not selected:
                 return []
-            records = self._offset_records(self._topics(snapshot), selected, metadata)
+            records = self._offset_records(TopicLookup(snapshot), selected, metadata)
             self._committed.update(selected)
-            return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
+            return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
         try:
             self._engine.decide(decide, waits=False)
@@ -571,10 +571,6 @@ class Membership:
     def _load(self, snapshot: Snapshot) -> LoadedGroup:
         return load(snapshot, self.group_id, self._engine.member_files)
 
-    @staticmethod
-    def _topics(snapshot: Snapshot) -> TopicLookup:
-        return TopicLookup(snapshot)
-
     def _check_ownership(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` unless the member exists and owns all these logs; under WRITE."""
         owned = self.recorded_partitions(snapshot)
@@ -584,7 +580,7 @@ class Membership:
                 "iterating joins again"
             )
         if foreign := sorted(offsets.keys() - owned):
-            owners = map(self._topics(snapshot).owner, foreign)
+            owners = map(TopicLookup(snapshot).owner, foreign)
             names = [f"{topic.name}-{number}" for topic, number in filter(None, owners)]
             description = ", ".join(names) or "a partition that its topic no longer has"
             raise FencedMemberError(
@@ -593,12 +589,12 @@ class Membership:
 
     def recorded_partitions(self, snapshot: Snapshot) -> Partitions | None:
         """Return this member's partitions according to the group's records, or None if it is not a member."""
-        raw, topics = snapshot.state(OFFSETS_LOG, self._key), self._topics(snapshot)
-        if raw is None or raw != self._cached_record or topics.epoch != self._cached_catalog:
-            found = self._decode_assignment(raw, topics)
+        raw, epoch = snapshot.state(OFFSETS_LOG, self._key), snapshot.positions.catalog
+        if raw is None or raw != self._cached_record or epoch != self._cached_catalog:
+            found = self._decode_assignment(raw, TopicLookup(snapshot))
             if found is None:
                 return None
-            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", topics.epoch, found[1]
+            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", epoch, found[1]
         return self._cached_partitions
 
     def _decode_assignment(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:
@@ -631,7 +627,7 @@ class Membership:
     ) -> list[KeyedRecord]:
         """Return the records that commit offsets as part of another commit. Raises `FencedMemberError`."""
         self._check_ownership(snapshot, offsets)
-        return self._offset_records(self._topics(snapshot), offsets, metadata)
+        return self._offset_records(TopicLookup(snapshot), offsets, metadata)
 
     def committed(self, topic: TopicState, number: int) -> int | None:
         """Return the group's offset for a partition, or None if it has none for this incarnation of the topic."""

@@ -50,7 +50,7 @@ def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[T
     done = core.step(before, event)
     appends = [] if done.ended is None else _outcome(engine, snapshot, done.ended, event.now_ms)
     if done.after != before:
-        appends.append(Append(TRANSACTION_LOG, internal_logs.batch_of([_record(done.after)])))
+        appends.append(internal_logs.append_of(TRANSACTION_LOG, [_record(done.after)]))
     return done.after, appends
 
 
@@ -76,7 +76,7 @@ def _outcome(engine: Engine, snapshot: Snapshot, ended: EndedTransaction, now_ms
         }
         _refuse_embedded(engine, snapshot, topics, group_id, known)
         records += offset_records(snapshot, group_id, known)
-    return [*appends, Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else appends
+    return [*appends, internal_logs.append_of(OFFSETS_LOG, records)] if records else appends
 
 
 def _refuse_embedded(

@@ -493,7 +493,7 @@ class _Verified:
 
 def get(transaction: lmdb.Transaction, key: bytes) -> bytes | None:
     """Return a row's value, or None. (LMDB's types also allow buffers, which are never requested.)"""
-    return cast("bytes | None", transaction.get(key))
+    return transaction.get(key)  # type: ignore[return-value]  # `cast` is a call
 
 
 def put_rows(transaction: lmdb.Transaction, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
@@ -572,12 +572,11 @@ def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = O
 
 def log_bounds(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
     """Return a log's start offset, and its end offset if no batch is left."""
-    start, end, _ = _log_row(transaction, log_id)
-    return start, end
+    return _log_row(transaction, log_id)[:2]
 
 
 def _log_row(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int, int]:
-    row = get(transaction, LOG_KEY.pack(LOG, log_id))
+    row = transaction.get(LOG_KEY.pack(LOG, log_id))
     return LOG_ROW.unpack(row) if row else (0, 0, NO_TIMESTAMP)
 
 
@@ -618,9 +617,13 @@ def raise_timestamps(transaction: lmdb.Transaction, log_id: int) -> None:
 
 def published_end(transaction: lmdb.Transaction, log_id: int, published: int) -> int:
     """Return the end offset for readers. It walks back to the first batch that lies before `published`."""
-    for row in batches_backward(transaction, log_id):
-        if row.position < published or row.is_copy:
-            return row.last_offset + 1
+    cursor: Any = transaction.cursor()
+    last = _pack_batch_key(BATCH, log_id, OFFSET_MAX)
+    is_found = cursor.prev() if cursor.set_range(last) else cursor.last()
+    while is_found and (key := cursor.key())[:-8] == last[:-8]:
+        if _unpack_batch_row(value := cursor.value())[0] < published or len(value) > BATCH_ROW_SIZE:
+            return int.from_bytes(key[-8:]) + 1
+        is_found = cursor.prev()
     return log_bounds(transaction, log_id)[1]
 
 
