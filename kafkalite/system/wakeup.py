@@ -82,6 +82,8 @@ class Wakeup:
     def __init__(self, directory: Path | None, page: SharedPage) -> None:
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
+        self._kept: dict[str, Sleeper] = {}
+        """The entries that no thread is using, by filter."""
 
     def notify(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
@@ -109,19 +111,32 @@ class Wakeup:
                     else:
                         disk.unlink(Path(name), directory.fd)
 
-    def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
-        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
-        if ready():
+    def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, *, keeps: bool = False) -> bool:
+        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline.
+
+        If it `keeps` its entry, the next such wait need not create one. Call `close_kept` after the last.
+        """
+        if not keeps and ready():
             return True
-        with contextlib.closing(self.sleeper(interest)) as sleeper:
+        sleeper = (self._kept.pop(interest.filter, None) if keeps else None) or self.sleeper(interest)
+        try:
             while True:
                 sleeper.arm(interest)
-                if ready():
-                    return True
-                if deadline.passed():
-                    return False
+                if (is_ready := ready()) or deadline.passed():
+                    return bool(is_ready)
                 lifecycle.before_waiting(lambda: self.notify(interest.runs[0][:1]))
                 sleeper.sleep(deadline.left())
+        finally:
+            if not (keeps and sleeper.receiver and self._kept.setdefault(interest.filter, sleeper) is sleeper):
+                sleeper.close()
+            elif self._directory is None:  # another thread has closed the store
+                self.close_kept()
+
+    def close_kept(self) -> None:
+        """Remove the entries that waits have kept."""
+        for name in list(self._kept):
+            if sleeper := self._kept.pop(name, None):
+                sleeper.close()
 
     def sleeper(self, interest: Interest | None = None) -> "Sleeper":
         """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
@@ -129,6 +144,7 @@ class Wakeup:
 
     def close(self) -> None:
         self._directory = None
+        self.close_kept()
 
 
 def is_readable(fd: int, seconds: float) -> bool:

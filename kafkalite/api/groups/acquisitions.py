@@ -267,7 +267,7 @@ class Acquisitions:
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
         if acquired := self._exchange(max_records, ends).acquired:
-            for topic in {one.fetched.source.topic for one in acquired}:
+            for topic in {one.fetched.source.topic for one in acquired} if self._backend.is_remote else ():
                 with suppress(KafkaliteError):  # a release needs the current retention, and must not block
                     self._backend.topics.recent(topic)
             return True

@@ -70,13 +70,13 @@ def forget_partitions(
     states = [(key, None) for key in keys if snapshot.state(SHARE_LOG, key) is not None]
     appends = _unassign(snapshot, group_id, {topic_id for topic_id, _ in partitions})
     appends += [append for key in keys for append in retries.forget(snapshot, key)]
-    return [Append(SHARE_LOG, internal_logs.batch_of(states)), *appends] if states else appends
+    return [internal_logs.append_of(SHARE_LOG, states), *appends] if states else appends
 
 
 def forget(snapshot: WritableSnapshot, group_id: str) -> list[Append]:
     """Remove all state of a share group."""
     group = [(ShareGroupMetadata.key_of(group_id=group_id), None)]
-    appends = [Append(OFFSETS_LOG, internal_logs.batch_of(group)), *set_assigned_topics(snapshot, group_id, ())]
+    appends = [internal_logs.append_of(OFFSETS_LOG, group), *set_assigned_topics(snapshot, group_id, ())]
     return appends + _forget(snapshot, group_prefix(ShareSnapshot, group_id))
 
 
@@ -102,4 +102,4 @@ def _forget(snapshot: WritableSnapshot, prefix: bytes) -> list[Append]:
     for key in snapshot.locked_share_partitions(prefix):
         snapshot.set_share_locks(key, None)
     states = [(key, None) for key in snapshot.state_keys(SHARE_LOG, prefix)]
-    return [Append(SHARE_LOG, internal_logs.batch_of(states)), *retries.forget(snapshot, prefix)] if states else []
+    return [internal_logs.append_of(SHARE_LOG, states), *retries.forget(snapshot, prefix)] if states else []

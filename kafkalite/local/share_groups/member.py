@@ -7,6 +7,7 @@ offsets that cannot be delivered, and for the dead letters of records that the m
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
@@ -74,6 +75,8 @@ class LocalShareMember:
         self._caching: set[SharePartitionKey] = set()
         """The partitions whose readers may have a batch."""
         self._watched_count = 0
+        self._found: Sequence[SharePartitionKey] = ()
+        """The candidates that ended the last wait. Like any others, they may have no work by the time of the step."""
         self._ranks = {source.topic.name: rank for rank, source in enumerate(config.sources)}
 
     def join(self) -> None:
@@ -167,13 +170,12 @@ class LocalShareMember:
         counts = zip(self._config.sources, self._partition_counts, strict=True)
         return any(source.topic.partition_count > count for source, count in counts)
 
-    def _scan(self, ends: ShareEnds) -> tuple[PartitionScan, dict[SharePartitionKey, int] | None]:
-        """Scan the active partitions. Also return the offsets before which they are readable."""
-        keys = self._state.active(with_retries=ends is not None)
+    def _scan(self, snapshot: Snapshot, ends: ShareEnds) -> PartitionScan:
+        """Scan the active partitions."""
+        keys = self._state.active(snapshot, with_retries=ends is not None)
         if self._config.has_priority:
             keys.sort(key=self._rank)
-        readable = self._readable(keys, ends)
-        return self._state.scan_partitions(keys, readable), readable
+        return self._state.scan_partitions(snapshot, keys, self._readable(keys, ends))
 
     def _rank(self, key: SharePartitionKey) -> int:
         return self._ranks[key.topic.name]
@@ -189,8 +191,7 @@ class LocalShareMember:
 
     def _readable(self, keys: Iterable[SharePartitionKey], ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
         """Return these ends, lowered to the open transactions that the member has met recently."""
-        now_ms = clock.awake_ms()
-        first = {key: offset for key, (offset, until_ms) in list(self._undecided.items()) if until_ms > now_ms}
+        first = {key: at for key, (at, until_ms) in list(self._undecided.items()) if until_ms > clock.awake_ms()}
         if ends is None and not first:
             return None
         return {
@@ -203,7 +204,7 @@ class LocalShareMember:
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
         """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited."""
         self._watch()
-        scan, _ = self._scan(ends)
+        scan = self._engine.read(self._scan, ends)
         if scan.candidates:
             return True
         if (ends is not None and scan.is_finished) or deadline.passed():
@@ -218,12 +219,13 @@ class LocalShareMember:
         def is_ready() -> bool:
             if is_stopping():
                 return True
-            now, _ = self._scan(ends)
+            now = self._engine.read(self._scan, ends)
+            self._found = now.candidates
             if now.candidates or (ends is not None and now.is_finished) or self._has_new_partitions():
                 return True
             return now.recheck_ms is not None and now.recheck_ms < (scan.recheck_ms or MAX_OFFSET) - 1
 
-        (sleep or self._engine.wakeup.wait)(interest, is_ready, Deadline(seconds))
+        (sleep or partial(self._engine.wakeup.wait, keeps=True))(interest, is_ready, Deadline(seconds))
         return True
 
     def wake(self) -> None:
@@ -236,7 +238,7 @@ class LocalShareMember:
         step = ShareStep(max_records=exchange.max_records, is_last=exchange.is_last)
         try:
             self._plan(exchange, step)
-            if step.is_last or step.partitions():
+            if step.is_last or step.candidates or step.acknowledgements:
                 self._commit(step, exchange)
             exchange.is_settled = True
             if step.taken:
@@ -247,6 +249,7 @@ class LocalShareMember:
             if exchange.is_last and self._file is not None:  # this frees the records even if the commit failed
                 file, self._file = self._file, None
                 self._engine.member_files.end(file)
+                self._engine.wakeup.close_kept()
 
     def _plan(self, exchange: Exchange, step: ShareStep) -> None:
         """Choose the partitions of a step. Each acquisition starts at another one."""
@@ -258,10 +261,14 @@ class LocalShareMember:
         if exchange.max_records:
             self._watch()
             self._state.next_turn()
-            scan, step.ends = self._scan(exchange.ends)
-            step.candidates = scan.candidates
+            step.candidates, self._found = self._found, ()
+            if len(self._readers) == len(step.acknowledgements) == 1:  # the only partition is stepped in any case
+                step.candidates = list(step.acknowledgements)
+            elif self._config.has_priority or not step.candidates:
+                step.candidates = self._engine.read(self._scan, exchange.ends).candidates
             if self._config.has_priority:
                 step.candidates = self._most_urgent(step)
+            step.ends = self._readable(step.candidates, exchange.ends)
             self._touched.update(step.candidates)
         if exchange.is_last:
             step.leaves = list(self._touched)

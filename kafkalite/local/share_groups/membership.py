@@ -49,7 +49,7 @@ def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState
     if not epoch:  # it was deleted after its last member left
         return []
     record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
-    raised = Append(OFFSETS_LOG, internal_logs.batch_of([(record.key(), record.value())]))
+    raised = internal_logs.append_of(OFFSETS_LOG, [(record.key(), record.value())])
     return [raised, *assign(snapshot, group_id, assigned)]
 
 
@@ -75,11 +75,7 @@ def set_assigned_topics(snapshot: Snapshot, group_id: str, topics: Iterable[Topi
     """Return the record that replaces these topics, if they have changed."""
     record = ShareGroupStatePartitionMetadata(group_id=group_id, initialized_topics=tuple(topics))
     key, value = record.key(), record.value() if record.initialized_topics else None
-    return (
-        []
-        if snapshot.state(OFFSETS_LOG, key) == value
-        else [Append(OFFSETS_LOG, internal_logs.batch_of([(key, value)]))]
-    )
+    return [] if snapshot.state(OFFSETS_LOG, key) == value else [internal_logs.append_of(OFFSETS_LOG, [(key, value)])]
 
 
 class Client(NamedTuple):

@@ -103,7 +103,7 @@ class HeldRecords:
 
     def remove(self, key: SharePartitionKey, some: Iterable[Acknowledgement]) -> None:
         """Forget acknowledged records."""
-        for offset, _ in self.matching(key, some):
+        for offset, _ in self.matching(key, some) if self._size else ():
             self._size -= self._rows[key].pop(offset)[-1]
 
 
@@ -119,15 +119,18 @@ class SharePartitionReader:
         self._reader: LogReader | None = None
         self._batch: FetchedBatch | None = None
         self._rewrites = 0
+        """The log's `rewrite_count` at some time before all that is cached was looked up."""
 
     def read(self, acquired: Acquired, max_bytes: int | None) -> ReadResult:
         """Read acquired records. Stop after the record that reaches `max_bytes`."""
         batches: list[AcquiredBatch] = []
         gaps: list[tuple[int, int]] = []
         expected, last, size = acquired.first, acquired.last, 0
-        rewrites = self._engine.read(Snapshot.rewrite_count, self.share_partition.log_id)
-        if rewrites != self._rewrites:  # cached records may have been deleted
-            self._batch, self._reader, self._rewrites = None, None, rewrites
+        reader = self._reader
+        if self._batch is not None or reader is None or reader.has_looked_up() or reader.markers is not None:
+            rewrites = self._engine.read(Snapshot.rewrite_count, self.share_partition.log_id)
+            if rewrites != self._rewrites:  # cached records may have been deleted
+                self._batch, self._reader, self._rewrites = None, None, rewrites
         try:
             for header, columns in self._columns(expected, last):
                 fetched = Fetched(

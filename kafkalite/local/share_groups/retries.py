@@ -52,6 +52,11 @@ def waiting(snapshot: Snapshot, state_key: bytes) -> Iterator[Retry]:
         yield Retry(key, due_ms, Resume(first, *_VALUE.unpack(value)))
 
 
+def earliest(snapshot: Snapshot, state_key: bytes) -> Retry | None:
+    """Return the retry of a share partition that is due first. Usually there is none, which is cheap to find out."""
+    return next(waiting(snapshot, state_key)) if snapshot.has_state(DELAYED_LOG, RETRY + state_key) else None
+
+
 def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, int | None]:
     """Return the number of waiting records from offset `start` on, and the lowest of their offsets."""
     total, lowest = 0, None

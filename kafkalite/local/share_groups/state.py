@@ -17,6 +17,9 @@ expiries are stored by the boot clock. All others, and all that are loaded, are 
 
 A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
 first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
+
+Every load reads the partition's rows. It decodes them only if they differ from those that the member last loaded or
+saved. The state is a function of these rows alone, so it does not matter who wrote them, or whether a save committed.
 """
 
 import struct
@@ -90,23 +93,17 @@ Letters = list[tuple[int, int, Sequence[Append]]]
 class SharePartitionKey:
     """One partition of one share group, with the keys of its state."""
 
-    __slots__ = ("log_id", "partition", "state_key", "topic")
+    __slots__ = ("decoded", "log_id", "partition", "state_key", "topic")
 
     def __init__(self, group_id: str, topic: TopicState, partition: int) -> None:
         self.topic = topic
         self.partition = partition
         self.log_id = topic.log_id(partition)  # raises UnknownPartitionError
         self.state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
+        self.decoded: _Decoded | None = None
 
     def __repr__(self) -> str:
         return f"<SharePartitionKey {self.topic.name!r}, partition {self.partition}>"
-
-
-class AcquiredRange(NamedTuple):
-    """Acquired records of a share partition."""
-
-    key: SharePartitionKey
-    acquired: Acquired
 
 
 @dataclass(slots=True)
@@ -129,7 +126,7 @@ class ShareStep:
     letters: dict[SharePartitionKey, Letters] = field(default_factory=dict)
     delivery_counts: dict[tuple[SharePartitionKey, int], int] = field(default_factory=dict)
     """Of the owner's own records among `letters`. Those are written even if the log start offset has passed them."""
-    taken: list[AcquiredRange] = field(default_factory=list)
+    taken: list[tuple[SharePartitionKey, Acquired]] = field(default_factory=list)
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
     archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
     retries: dict[SharePartitionKey, list[bytes]] = field(default_factory=dict)
@@ -170,9 +167,13 @@ class SharePartitionProgress(NamedTuple):
     delayed: int
 
 
-class _Loaded(NamedTuple):
-    partition: SharePartition
+class _Decoded(NamedTuple):
+    """The state of a share partition. Threads share it, so nothing in it is ever changed."""
+
+    source: tuple[int, int, bytes | None, list[AcquisitionLock]]
+    """All that it depends on: the log start offset, the delivery limit, the record's value, and the stored locks."""
     stored: ShareSnapshot | None
+    partition: SharePartition
     snapshot: PartitionSnapshot
     locks: list[AcquisitionLock]
 
@@ -231,7 +232,7 @@ class ShareState:
             if self._client.host:
                 return missing
             prefix = records.group_prefix(ShareSnapshot, self.group_id)
-            return [key for key in missing if not snapshot.state_keys(SHARE_LOG, prefix + key.topic.topic_id, limit=1)]
+            return [key for key in missing if not snapshot.has_state(SHARE_LOG, prefix + key.topic.topic_id)]
 
         policy = engine.read(group_config.overrides, self.group_id).get("share_auto_offset_reset", "earliest")
         if policy != "earliest" and (missing := engine.read(without_state)):
@@ -264,18 +265,14 @@ class ShareState:
         self._engine.read(replace)
         self.interest = Interest(watched)
 
-    def active(self, *, with_retries: bool = False) -> list[SharePartitionKey]:
+    def active(self, snapshot: Snapshot, *, with_retries: bool = False) -> list[SharePartitionKey]:
         """Return the partitions that may have work, or `with_retries` unfinished records. The first one rotates."""
-
-        def update(snapshot: Snapshot) -> list[SharePartitionKey]:
-            self._pending.update(snapshot)
-            now_ms, retry_due_ms = MAX_OFFSET if with_retries else clock.now_ms(), self._retry_due_ms
-            if retry_due_ms and min(retry_due_ms.values()) <= now_ms:
-                self._pending.add([log_id for log_id, due_ms in retry_due_ms.items() if due_ms <= now_ms])
-                self._retry_due_ms = {log_id: due_ms for log_id, due_ms in retry_due_ms.items() if due_ms > now_ms}
-            return list(map(self._watched.__getitem__, self._pending.turns))
-
-        keys = self._engine.read(update)
+        self._pending.update(snapshot)
+        retry_due_ms = self._retry_due_ms
+        if retry_due_ms and min(retry_due_ms.values()) <= (now_ms := MAX_OFFSET if with_retries else clock.now_ms()):
+            self._pending.add([log_id for log_id, due_ms in retry_due_ms.items() if due_ms <= now_ms])
+            self._retry_due_ms = {log_id: due_ms for log_id, due_ms in retry_due_ms.items() if due_ms > now_ms}
+        keys = list(map(self._watched.__getitem__, self._pending.turns))
         at = self._turn % max(1, len(keys))
         return keys[at:] + keys[:at]
 
@@ -284,43 +281,41 @@ class ShareState:
         self._turn += 1
 
     def scan_partitions(
-        self, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None = None
+        self, snapshot: Snapshot, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None
     ) -> PartitionScan:
         """Find the partitions that have work before `ends`, and whether any record is unfinished. Takes no lock."""
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
-        now_ms, wall_ms = clock.awake_ms(), clock.now_ms()
-
-        def scan(snapshot: Snapshot) -> bool:
-            is_finished = True
-            for key in keys:
-                partition = self._load(snapshot, key).partition
-                end = _end(snapshot, key, ends)
-                retry = next(retries.waiting(snapshot, key.state_key), None)
-                is_finished = (
-                    is_finished and not partition.unfinished(end) and not (retry and _has_retry(snapshot, key, end))
-                )
-                if not partition.spans and partition.start_offset >= snapshot.high_watermark(key.log_id):
-                    self._deactivate(key, retry, wall_ms)
-                is_due = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
+        now_ms, wall_ms, is_finished = clock.awake_ms(), clock.now_ms(), True
+        for key in keys:
+            if len(candidates) == MAX_CANDIDATES:
+                break
+            partition, high_watermark = self._load(snapshot, key).partition, snapshot.high_watermark(key.log_id)
+            end = _end(high_watermark, key, ends)
+            if not partition.spans and partition.start_offset < end:
+                candidates.append(key)
+                is_finished = False
+                continue
+            retry = retries.earliest(snapshot, key.state_key)
+            has_work = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
+            is_finished = is_finished and not (retry and _has_retry(snapshot, key, end))
+            if partition.spans:
+                is_finished = is_finished and not partition.unfinished(end)
                 end = min(end, partition.window_end(self._window(snapshot)))
-                if is_due or partition.is_available(end, now_ms, self._dead(partition)):
-                    candidates.append(key)
-                    if len(candidates) == MAX_CANDIDATES:
-                        break
-                deadline = partition.next_deadline()
-                if deadline is not None:
+                has_work = has_work or partition.is_available(end, now_ms, self._dead(partition))
+                if (deadline := partition.next_deadline()) is not None:
                     deadlines.append(deadline)
-                if retry is not None and retry.due_ms > wall_ms:
-                    deadlines.append(now_ms + min(retry.due_ms - wall_ms, MAX_RECHECK_MS))
                 if partition.owners() - {self.owner}:  # a process may exit before its locks expire
                     deadlines.append(now_ms + PROBE_MS)
-            if self._retry_due_ms:
-                deadlines.append(now_ms + min(min(self._retry_due_ms.values()) - wall_ms, MAX_RECHECK_MS))
-            return is_finished
-
-        is_finished = self._engine.read(scan)
-        return PartitionScan(candidates, min(deadlines, default=None), is_finished)
+            elif partition.start_offset >= high_watermark:
+                self._deactivate(key, retry, wall_ms)
+            if has_work:
+                candidates.append(key)
+            if retry is not None and retry.due_ms > wall_ms:
+                deadlines.append(now_ms + min(retry.due_ms - wall_ms, MAX_RECHECK_MS))
+        if self._retry_due_ms:
+            deadlines.append(now_ms + min(min(self._retry_due_ms.values()) - wall_ms, MAX_RECHECK_MS))
+        return PartitionScan(candidates, min(deadlines) if deadlines else None, is_finished)
 
     def _deactivate(self, key: SharePartitionKey, retry: retries.Retry | None, wall_ms: int) -> None:
         """Stop scanning a partition whose window is finished. Call this during the snapshot that shows it."""
@@ -331,7 +326,7 @@ class ShareState:
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
-        return self._engine.read(lambda snapshot: {key: _end(snapshot, key) for key in keys})
+        return self._engine.read(lambda snapshot: {key: snapshot.high_watermark(key.log_id) for key in keys})
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, SharePartitionProgress]:
         """Return the group's progress in each share partition."""
@@ -340,7 +335,7 @@ class ShareState:
 
         def scan(snapshot: Snapshot) -> None:
             for key in keys:
-                partition, end = self._load(snapshot, key).partition, _end(snapshot, key)
+                partition, end = self._load(snapshot, key).partition, snapshot.high_watermark(key.log_id)
                 in_flight = partition.in_flight(now_ms, self._dead(partition))
                 waiting, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
                 start = partition.start_offset if lowest is None else min(lowest, partition.start_offset)
@@ -381,8 +376,9 @@ class ShareState:
                     loaded = self._load(snapshot, key)
                 except UnknownTopicError:  # deleted, with its state; `scan_partitions` raises the error to the user
                     continue
-                appends += self._step(snapshot, step, key, loaded.partition)
-                self._save(key, loaded, changed, locked)
+                partition = self._partition(loaded.partition.start_offset, loaded.partition.spans)
+                appends += self._step(snapshot, step, key, partition, loaded.source[0])
+                self._save(key, loaded, partition, changed, locked)
             for append in appends:
                 if append.topic is not None:  # a dead letter
                     snapshot.refresh(append.topic)
@@ -392,7 +388,7 @@ class ShareState:
                 snapshot.set_share_locks(state_key, value)
             if step.is_last:
                 membership.leave(snapshot, self.group_id, self.owner)
-            return [Append(SHARE_LOG, internal_logs.batch_of(changed)), *appends] if changed else appends
+            return [internal_logs.append_of(SHARE_LOG, changed), *appends] if changed else appends
 
         return decide
 
@@ -412,51 +408,49 @@ class ShareState:
                 snapshot.set_share_locks(key.state_key, _packed(renewed))
 
     def _step(
-        self,
-        snapshot: WritableSnapshot,
-        step: ShareStep,
-        key: SharePartitionKey,
-        partition: SharePartition,
+        self, snapshot: WritableSnapshot, step: ShareStep, key: SharePartitionKey, partition: SharePartition, start: int
     ) -> list[Append]:
+        """Apply a step to a partition whose log begins at `start`."""
         now_ms = clock.awake_ms()
-        outputs = partition.step(ExpireLocks(), now_ms)
-        if acknowledgements := step.acknowledgements.get(key):
-            start = snapshot.log_start_offset(key.log_id)  # removed records are not delivered again: refuse none
-            current = [one._replace(first=max(one.first, start)) for one in acknowledgements if one.last >= start]
-            outputs += partition.step(Acknowledge(self.owner, current, step.is_atomic), now_ms)
-        gone = self._dead(partition)
-        if key in step.leaves:
-            gone |= {self.owner}
-        if gone:
-            outputs += partition.step(OwnersGone(gone), now_ms)
-        appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
+        if some := step.acknowledgements.get(key):  # removed records are not delivered again: refuse none
+            current = [one if one.first >= start else one._replace(first=start) for one in some if one.last >= start]
+            outputs = partition.step(Acknowledge(self.owner, current, step.is_atomic), now_ms)
+        else:
+            outputs = partition.step(ExpireLocks(), now_ms) if partition.spans else []
+        appends: list[Append] = []
+        if partition.spans or step.letters:
+            if gone := self._dead(partition).union([self.owner] if key in step.leaves else ()):
+                outputs += partition.step(OwnersGone(gone), now_ms)
+            appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
         changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
         if changes and snapshot.rewrite_count(key.log_id):
             step.retries[key] = [row for row, _ in changes]
-        left = step.max_records - sum(one.acquired.last - one.acquired.first + 1 for one in step.taken)
-        is_client = bool(self._client.host)
-        shared = partition.max_shared_deliveries(is_client=is_client)
-        is_alone = any(one.acquired.delivery_count > shared for one in step.taken)
-        if left > 0 and key in step.candidates and not is_alone:
-            changes += [] if step.taken else self._resume(snapshot, key, partition, _end(snapshot, key, step.ends))
-            end = min(_end(snapshot, key, step.ends), partition.window_end(self._window(snapshot)))
-            bounds = partial(snapshot.batch_bounds, key.log_id)
-            acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
-            outputs += partition.step(acquire, now_ms)
+        left, is_client = step.max_records, bool(self._client.host)
+        for _, one in step.taken:
+            is_alone = one.delivery_count > partition.max_shared_deliveries(is_client=is_client)
+            left = 0 if is_alone else left - (one.last - one.first + 1)
+        if left > 0 and key in step.candidates:
+            end = _end(snapshot.high_watermark(key.log_id), key, step.ends)
+            changes += [] if step.taken else self._resume(snapshot, key, partition, end)
+            if partition.start_offset < end:
+                end = min(end, partition.window_end(self._window(snapshot)))
+                bounds = partial(snapshot.batch_bounds, key.log_id)
+                acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
+                outputs += partition.step(acquire, now_ms)
         _collect(step, key, outputs)
-        return appends + delayed.appends_of(changes)
+        return appends + delayed.appends_of(changes) if changes else appends
 
     def _resume(
         self, snapshot: WritableSnapshot, key: SharePartitionKey, partition: SharePartition, end: int
     ) -> list[internal_logs.KeyedRecord]:
         """Return the first due retry to the window, and remove its row. Retries take turns with new records."""
-        has_retried = key.state_key in self._has_retried
-        self._has_retried.discard(key.state_key)
-        retry = next(retries.waiting(snapshot, key.state_key), None)
+        if key.state_key in self._has_retried:
+            window_end = partition.window_end(self._window(snapshot))
+            if partition.is_available(min(end, window_end), clock.awake_ms()):
+                self._has_retried.discard(key.state_key)
+                return []
+        retry = retries.earliest(snapshot, key.state_key)
         if retry is None or retry.due_ms > clock.now_ms() or partition.has_redelivery(end):
-            return []
-        now_ms = clock.awake_ms()
-        if has_retried and partition.is_available(min(end, partition.window_end(self._window(snapshot))), now_ms):
             return []
         self._has_retried.add(key.state_key)
         partition.step(retry.records, 0)
@@ -504,31 +498,35 @@ class ShareState:
 
     # Loading and saving
 
-    def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Loaded:
+    def _partition(self, start_offset: int, spans: Iterable[RecordSpan] = ()) -> SharePartition:
+        return SharePartition(self._max_delivery_count, self._acquire_timeout_ms, start_offset, list(spans))
+
+    def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Decoded:
         snapshot.refresh(key.topic)
-        start = snapshot.log_start_offset(key.log_id)
-        stored = _read(snapshot, key.state_key)
-        partition = SharePartition(
-            max_delivery_count=self._max_delivery_count, acquire_timeout_ms=self._acquire_timeout_ms
-        )
+        start, value = snapshot.log_start_offset(key.log_id), snapshot.state(SHARE_LOG, key.state_key)
         locks = _locks_of(snapshot.share_locks(key.state_key))
-        partition.restore(PartitionSnapshot(start) if stored is None else _snapshot_of(stored), locks)
-        if start > partition.start_offset:
-            partition.step(LogStart(start), 0)
-        return _Loaded(partition, stored, partition.snapshot(), partition.locks())
+        source, known = (start, self._max_delivery_count, value, locks), key.decoded
+        if known is None or known.source != source:
+            stored, partition = _decode(key.state_key, value), self._partition(start)
+            partition.restore(PartitionSnapshot(start) if stored is None else _snapshot_of(stored), locks)
+            if start > partition.start_offset:
+                partition.step(LogStart(start), 0)
+            known = key.decoded = _Decoded(source, stored, partition, partition.snapshot(), partition.locks())
+        return known
 
     def _save(
         self,
         key: SharePartitionKey,
-        loaded: _Loaded,
+        loaded: _Decoded,
+        partition: SharePartition,
         changed: list[internal_logs.KeyedRecord],
         locked: list[tuple[bytes, bytes | None]],
     ) -> None:
-        snapshot, locks = loaded.partition.snapshot(), loaded.partition.locks()
+        (start, limit, value, _), stored = loaded.source, loaded.stored
+        snapshot, locks = partition.snapshot(), partition.locks()
         if snapshot != loaded.snapshot:
             now_ms = clock.now_ms()
-            stored = loaded.stored
-            record = ShareSnapshot(
+            stored = ShareSnapshot(
                 group_id=self.group_id,
                 topic_id=key.topic.topic_id,
                 partition=key.partition,
@@ -541,9 +539,11 @@ class ShareState:
                     for first, last, state, count in snapshot.batches
                 ],
             )
-            changed.append((key.state_key, record.value()))
+            changed.append((key.state_key, value := stored.value()))
         if locks != loaded.locks:
             locked.append((key.state_key, _packed(locks)))
+        if partition.start_offset >= start:  # otherwise a load advances it
+            key.decoded = _Decoded((start, limit, value, locks), stored, partition, snapshot, locks)
 
     # The group
 
@@ -563,13 +563,12 @@ class ShareState:
         if membership.is_share_group(snapshot, group_id):
             return []
         members = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
-        if any(True for _ in snapshot.states(OFFSETS_LOG, members)) or self._has_clients(snapshot):
+        if snapshot.has_state(OFFSETS_LOG, members) or self._has_clients(snapshot):
             raise ConfigError(
                 f"the group {group_id!r} is a consumer group with members, and a group has one type: use "
                 "another id for this share group"
             )
-        offsets = records.group_prefix(records.OffsetCommit, group_id)
-        if any(True for _ in snapshot.states(OFFSETS_LOG, offsets)):
+        if snapshot.has_state(OFFSETS_LOG, records.group_prefix(records.OffsetCommit, group_id)):
             raise ConfigError(
                 f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: use "
                 "another id for this share group, or delete that group first"
@@ -578,7 +577,7 @@ class ShareState:
         changes: list[internal_logs.KeyedRecord] = [(own.key(), own.value())]
         former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
         changes += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
-        return [Append(OFFSETS_LOG, internal_logs.batch_of(changes))]
+        return [internal_logs.append_of(OFFSETS_LOG, changes)]
 
     def _has_clients(self, snapshot: Snapshot) -> bool:
         """Return whether the group has classic members, which exist only while a server runs."""
@@ -593,19 +592,18 @@ class ShareState:
         locked: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():
             loaded = self._load(snapshot, key)
-            loaded.partition.restore(PartitionSnapshot(offset))
             if loaded.stored is None:  # it is saved even at the log start offset, so that `start` leaves it alone
                 loaded = loaded._replace(snapshot=PartitionSnapshot(-1))
-            self._save(key, loaded, changed, locked)
+            self._save(key, loaded, self._partition(offset), changed, locked)
         for state_key, value in locked:
             snapshot.set_share_locks(state_key, value)
         forgotten = [append for key in starts for append in retries.forget(snapshot, key.state_key)]
-        return [Append(SHARE_LOG, internal_logs.batch_of(changed)), *forgotten] if changed else forgotten
+        return [internal_logs.append_of(SHARE_LOG, changed), *forgotten] if changed else forgotten
 
 
 def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
     """Return the offset before which the group has finished all records, and none waits for a retry."""
-    stored = _read(snapshot, key.state_key)
+    stored = _decode(key.state_key, snapshot.state(SHARE_LOG, key.state_key))
     _, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
     return min(stored.start_offset if stored else 0, MAX_OFFSET if lowest is None else lowest)
 
@@ -614,7 +612,7 @@ def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output])
     for output in outputs:
         match output:
             case Acquired():
-                step.taken.append(AcquiredRange(key, output))
+                step.taken.append((key, output))
             case Refused():
                 step.refused.append((key, output))
             case Archived():
@@ -623,14 +621,9 @@ def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output])
                 step.freed.add(key)
 
 
-def _end(
-    snapshot: Snapshot,
-    key: SharePartitionKey,
-    ends: Mapping[SharePartitionKey, int] | None = None,
-) -> int:
+def _end(high_watermark: int, key: SharePartitionKey, ends: Mapping[SharePartitionKey, int] | None) -> int:
     """Return the offset before which records may be acquired: the high watermark, or a lower one in `ends`."""
-    end = snapshot.high_watermark(key.log_id)
-    return end if ends is None else min(end, ends.get(key, 0))
+    return high_watermark if ends is None else min(high_watermark, ends.get(key, 0))
 
 
 def _has_retry(snapshot: Snapshot, key: SharePartitionKey, end: int) -> bool:
@@ -639,8 +632,7 @@ def _has_retry(snapshot: Snapshot, key: SharePartitionKey, end: int) -> bool:
     return any(start <= one.last and one.first < end for _, _, one in retries.waiting(snapshot, key.state_key))
 
 
-def _read(snapshot: Snapshot, key: bytes) -> ShareSnapshot | None:
-    value = snapshot.state(SHARE_LOG, key)
+def _decode(key: bytes, value: bytes | None) -> ShareSnapshot | None:
     if value is None:
         return None
     record = records.decode(SHARE_LOG, key, value)

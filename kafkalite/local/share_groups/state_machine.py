@@ -32,7 +32,7 @@ There is no order: a released record is delivered again as soon as possible, bef
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -132,10 +132,10 @@ class AcquisitionLock(NamedTuple):
     until_ms: int
 
 
-# Events
+# Events. Those that every job causes are not frozen, which would triple the time to create them.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Acquire:
     """A member requests up to `max_records` before `end_offset`. With `is_fresh`, none that must be acquired alone."""
 
@@ -150,7 +150,7 @@ class Acquire:
     """Returns the first and last offset of the record batch at an offset."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Acknowledge:
     """A member acknowledges records that it acquired.
 
@@ -203,7 +203,7 @@ Event = Acquire | Acknowledge | OwnersGone | Archive | Resume | LogStart | Expir
 # Outputs
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Acquired:
     """The member holds these records until the deadline; this is delivery number `delivery_count`."""
 
@@ -255,14 +255,14 @@ class Postponed:
 Output = Acquired | Refused | Freed | Archived | Postponed
 
 
+@dataclass(slots=True)
 class SharePartition:
-    """One partition of one share group. It is loaded from its snapshot and locks, stepped, saved, and dropped."""
+    """One partition of one share group. It is loaded from its snapshot and locks, stepped, and saved."""
 
-    def __init__(self, *, max_delivery_count: int = 5, acquire_timeout_ms: int = 30_000, start_offset: int = 0) -> None:
-        self.max_delivery_count = max_delivery_count
-        self.acquire_timeout_ms = acquire_timeout_ms
-        self.start_offset = start_offset
-        self.spans: list[RecordSpan] = []
+    max_delivery_count: int = 5
+    acquire_timeout_ms: int = 30_000
+    start_offset: int = 0
+    spans: list[RecordSpan] = field(default_factory=list)
 
     @property
     def end_offset(self) -> int:
@@ -282,31 +282,19 @@ class SharePartition:
             self._extend(lock.last)
             for at, span in self._overlapping(lock.first, lock.last):
                 if span.state is RecordState.AVAILABLE:
-                    locked = span._replace(
-                        state=RecordState.ACQUIRED,
-                        delivery_count=lock.delivery_count,
-                        owner=lock.owner,
-                        until_ms=lock.until_ms,
-                    )
-                    self._put(at, locked)
+                    self._put(at, RecordSpan(span.first, span.last, RecordState.ACQUIRED, *lock[2:]))
         self._normalize()
 
     def snapshot(self) -> PartitionSnapshot:
         """Return the durable state."""
         batches: list[StoredSpan] = []
-        for first, last, state, delivery_count, _, _ in self.spans:
-            if state is RecordState.ACQUIRED:
-                batch = StoredSpan(first, last, RecordState.AVAILABLE, delivery_count - 1)
-            else:
-                batch = StoredSpan(first, last, state, delivery_count)
-            if batches and batches[-1][2:] == batch[2:]:
+        for first, last, state, count, _, _ in self.spans:
+            kept = (RecordState.AVAILABLE, count - 1) if state is RecordState.ACQUIRED else (state, count)
+            if batches and batches[-1][1:] == (first - 1, *kept):
                 batches[-1] = batches[-1]._replace(last=last)
-            else:
-                batches.append(batch)
-        return PartitionSnapshot(
-            self.start_offset,
-            tuple(batch for batch in batches if batch.state is not RecordState.AVAILABLE or batch.delivery_count),
-        )
+            elif kept != (RecordState.AVAILABLE, 0):
+                batches.append(StoredSpan(first, last, *kept))
+        return PartitionSnapshot(self.start_offset, tuple(batches))
 
     def locks(self) -> list[AcquisitionLock]:
         """Return the locks, which may be lost."""
@@ -416,8 +404,12 @@ class SharePartition:
 
     def step(self, event: Event, now_ms: int) -> list[Output]:
         """Apply an event and return its outputs."""
-        outputs = self._expire(now_ms)
-        outputs += self._handle(event, now_ms)
+        if not self.spans and isinstance(event, Acquire) and self.max_delivery_count > 1:
+            first, last, until_ms = self.start_offset, event.end_offset - 1, now_ms + self.acquire_timeout_ms
+            if 0 <= last - first < event.max_records:  # a quiet queue: the member takes all that there is
+                self.spans = [RecordSpan(first, last, RecordState.ACQUIRED, 1, event.owner, until_ms)]
+                return [Acquired(first, last, 1, until_ms)]
+        outputs = self._expire(now_ms) + self._handle(event, now_ms)
         self._exhaust()
         self._normalize()
         return outputs
@@ -478,7 +470,7 @@ class SharePartition:
         if self._has_room():
             self._extend(end - 1)
         outputs: list[Output] = []
-        for span in list(self.spans):
+        for at, span in enumerate(list(self.spans)):  # only the last one that is acquired may be split
             if span.first >= end:
                 break
             alone = self._isolated_count(span, event)
@@ -492,7 +484,7 @@ class SharePartition:
                     limit = min(event.batch_bounds(limit)[1], limit + MAX_EXCESS)
                 end = min(end, limit + 1)
             last = min(span.last, end - 1, span.first + alone - 1 if alone else MAX_OFFSET)
-            [(at, taken)] = self._overlapping(span.first, last)
+            taken = span if last == span.last else span._replace(last=last)
             taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
             self._put(at, taken)
             outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
@@ -576,8 +568,8 @@ class SharePartition:
 
     def _extend(self, last: int) -> None:
         """Extend the window to `last`, with records that were never delivered."""
-        if last >= self.end_offset:
-            self.spans.append(RecordSpan(self.end_offset, last, RecordState.AVAILABLE))
+        if last >= (first := self.end_offset):
+            self.spans.append(RecordSpan(first, last, RecordState.AVAILABLE))
 
     def _overlapping(self, first: int, last: int) -> Iterator[tuple[int, RecordSpan]]:
         """Yield the parts of spans in [first, last], with their spans' indexes. The caller may `_put` a part."""
@@ -585,9 +577,8 @@ class SharePartition:
         while at < len(self.spans) and self.spans[at].first <= last:
             span = self.spans[at]
             if span.last >= first:
-                part = span._replace(first=max(first, span.first), last=min(last, span.last))
-                count = len(self.spans)
-                yield at, part
+                count, is_whole = len(self.spans), first <= span.first and span.last <= last
+                yield at, span if is_whole else RecordSpan(max(first, span.first), min(last, span.last), *span[2:])
                 at += len(self.spans) - count  # `_put` has split the span
             at += 1
 

@@ -239,9 +239,9 @@ class ServedMember:
             self._state.watch(keys)
             self._watched = keys
         self._state.next_turn()
-        keys = self._state.active()
+        keys = self._engine.read(self._state.active)
         ends = self.ends(keys)
-        survey = self._state.scan_partitions(keys, ends)
+        survey = self._engine.read(self._state.scan_partitions, keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
         if survey.candidates and max_records > 0:
             step = ShareStep(candidates=survey.candidates, max_records=max_records, fills_batch=fills_batch, ends=ends)
@@ -249,7 +249,7 @@ class ServedMember:
             self._holds.update(key for key, _ in step.taken)
             taken = self._read(step, max_bytes)
             if not taken:  # another member was faster, or the records are not available yet
-                survey = self._state.scan_partitions(keys, ends)
+                survey = self._engine.read(self._state.scan_partitions, keys, ends)
         candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
         if candidates:
             recheck_ms = min(recheck_ms or MAX_OFFSET, clock.awake_ms() + PROBE_MS)
@@ -275,10 +275,10 @@ class ServedMember:
 
     def has_work(self, found: Acquisition, max_partitions: int) -> bool | None:
         """Return whether `take` would find more than it did, or None if more than `max_partitions` need a lookup."""
-        keys = [key for key in self._state.active() if key not in found.blocked]
+        keys = [key for key in self._engine.read(self._state.active) if key not in found.blocked]
         if len(keys) > max_partitions:
             return None
-        scan = self._state.scan_partitions(keys, self.ends(keys))
+        scan = self._engine.read(self._state.scan_partitions, keys, self.ends(keys))
         is_sooner = scan.recheck_ms is not None and scan.recheck_ms < (found.recheck_ms or MAX_OFFSET) - 1
         return bool(scan.candidates) or is_sooner
 

@@ -99,9 +99,14 @@ def path_problem(text: str) -> str:
 
 
 def open_file(path: Path, flags: int, mode: int, directory: int | None) -> int:
+    return _open(path if directory is None else path.name or ".", flags, mode, directory)
+
+
+def _open(name: Path | str, flags: int, mode: int, directory: int | None) -> int:
+    """Waking a reader passes a plain name: parsing a `Path` would take longer than the system call."""
     flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY  # opening a named pipe would wait for its other end
     descriptors.fill_standard()
-    fd = os.open(path if directory is None else path.name or ".", flags, mode, dir_fd=directory)
+    fd = os.open(name, flags, mode, dir_fd=directory)
     if fd not in descriptors.STANDARD:
         return fd
     try:  # another thread has just freed it
@@ -119,7 +124,7 @@ def stat_entry(directory: int, name: str) -> os.stat_result:
 
 
 def names_in(directory: int) -> list[str]:
-    fd = open_directory(Path(), directory)
+    fd = _open(".", os.O_RDONLY | os.O_DIRECTORY, 0, directory)
     try:  # on a separate descriptor, because concurrent listings would share its position
         return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
     finally:
@@ -235,7 +240,7 @@ class Fifo:
     """A named pipe, opened for reading and writing: it then never reports an end of file, and never causes SIGPIPE."""
 
     def __init__(self, directory: int, name: str) -> None:
-        self._file = io.FileIO(open_file(Path(name), os.O_RDWR, 0, directory), "r+")
+        self._file = io.FileIO(_open(name, os.O_RDWR, 0, directory), "r+")
         self.fileno, self.close, self.send = self._file.fileno, self._file.close, self._file.write
         status = os.fstat(self.fileno())
         if not stat.S_ISFIFO(status.st_mode) or status.st_nlink > 1:  # another user may control the directory
