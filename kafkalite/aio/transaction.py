@@ -354,7 +354,7 @@ class Transaction:
         """
         self._context.check_open()
         if not self._is_open:
-            self._sync._refuse_forked()
+            self._sync._batches.refuse_forked()
             self._sync._check_open()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")
 

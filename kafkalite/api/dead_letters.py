@@ -339,7 +339,8 @@ class _Resender:
         sent: Counter[str] = Counter()
         skipped: defaultdict[int, list[int]] = defaultdict(list)
         size = lost = 0
-        room = transaction._max_bytes - self._letters._state.max_record_bytes - MAX_ADDED_BYTES  # for the last letter
+        limit = transaction._writer.max_commit_bytes()
+        room = limit - self._letters._state.max_record_bytes - MAX_ADDED_BYTES  # for the last letter
         max_bytes = min(MAX_BYTES, max(0, room // 2))
         for records in some:
             for record in records:

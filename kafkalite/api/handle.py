@@ -20,7 +20,8 @@ class Handle:
         self.read_only = read_only
         """True if the user chose that, or else the reason why the store could not be opened for writing."""
         self.is_closed = False
-        self.writer = backend.writer(config.defaults("producer"))
+        self.writer_settings = config.defaults("producer")
+        self.writer = backend.writer(self.writer_settings)
         """Commits appends, dead letters, and transactions without a producer."""
         self.engine = backend.identity if accelerator.is_enabled and not (backend.is_remote or read_only) else None
         """What `accelerator.c.append_record` appends to, if this handle may use it."""

@@ -304,7 +304,9 @@ class Store:
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given its name or a handle."""
         if isinstance(topic, str):
-            return self.topic(topic, create=False)
+            self._handle.check_open()
+            check_name(topic)
+            return Topic(self, self._backend.topics.get(topic), resolve_key(None), resolve(None))
         encoder_of(topic, self._backend)  # raises ConfigError
         return topic
 
@@ -392,10 +394,9 @@ class Store:
         from kafkalite.api.transaction import Transaction
 
         self._handle.check_writable()
-        transaction = Transaction(
-            self._handle, self._handle.writer, self._own_topic, config_table.defaults("producer"), group
-        )
-        self._handle.children.add(transaction)
+        handle = self._handle
+        transaction = Transaction(handle, handle.writer, self._own_topic, handle.writer_settings, group)
+        handle.children.add(transaction)
         return transaction
 
     # Groups

@@ -33,6 +33,7 @@ from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
 from kafkalite.common.scheduled import SUFFIX, new_id
 from kafkalite.common.topic_state import TopicState
+from kafkalite.config import MIB
 from kafkalite.errors import (
     ConfigError,
     ForkedError,
@@ -79,11 +80,11 @@ class TransactionPhase(Enum):
 class _Batches:
     """The records of a transaction, in batches by topic and partition, in order."""
 
-    def __init__(self, full_at: int, deliver: Callable[[PendingBatch, Deadline], None]) -> None:
+    def __init__(self, full_at: int) -> None:
         self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []
         self.bytes = 0
         self._full_at = full_at
-        self._deliver = deliver
+        self.forks = lifecycle.forks
         self._open: dict[tuple[TopicState, int, bool], PendingBatch] = {}
         """By topic, partition, and whether the records are scheduled."""
         self._sticky: dict[TopicState, int] = {}
@@ -177,12 +178,20 @@ class _Batches:
         self._open.clear()
         self._sticky.clear()
         for batch, encoder, expected in self.all:
-            if batch.is_sealed:
-                continue
-            batch.seal(batch.columns)
-            if batch.count:
-                batch.to_append(encoder, codec, expected)
+            if not batch.is_sealed:
+                batch.seal(batch.columns)
+                if batch.count:
+                    batch.to_append(encoder, codec, expected)
         return [batch.append for batch, _, _ in self.all if batch.append is not None]
+
+    def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
+        """Refuse to wait for a record's outcome while the transaction is open."""
+        self.refuse_forked()
+        raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
+
+    def refuse_forked(self) -> None:
+        if self.forks != lifecycle.forks:
+            raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback in the thread that ends the transaction."""
@@ -190,8 +199,8 @@ class _Batches:
 
     def settle(self, commit: Commit | None, error: BaseException | None) -> None:
         """Complete all deliveries with their offsets in the commit, or with an error."""
-        indexes = count()
-        for batch, _, _ in self.all:
+        indexes, batches, self.all = count(), self.all, []  # a batch refers to this object: leave no cycle to collect
+        for batch, _, _ in batches:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
             if commit is None or not batch.count:
@@ -240,23 +249,23 @@ class Transaction:
         self._on_end = on_end
         self._group_offsets: list[GroupOffsets] = []
         self._max_block: float = settings["max_block_ms"] / 1000
-        self._forks = lifecycle.forks
         self._phase = TransactionPhase.NEW
         self._why = ""
         self._lock = threading.RLock()
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
-        self._batches = _Batches(max(1, settings["batch_size"]), self._deliver)
+        self._batches = _Batches(max(1, settings["batch_size"]))
         self._expectations: list[Expectation] = []
         self._cancellations: list[Cancellation] = []
         self._views: dict[TopicState, TopicView] = {}
         """The topics that `get` was called for."""
-        self._max_bytes = 0
+        self._max_bytes = MIB
+        """No local store has a lower `max_commit_bytes`, so only a larger transaction looks it up."""
 
     def __repr__(self) -> str:
         return f"<Transaction that {self._phase.value}>"
 
     def __enter__(self) -> Self:
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             if self._phase is not TransactionPhase.NEW:
                 raise TransactionStateError(f"this transaction {self._phase.value}: create a new one for each block")
@@ -265,7 +274,8 @@ class Transaction:
                     f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
                 )
             self._writer.claim(self._max_block)
-            self._max_bytes = self._writer.max_commit_bytes()
+            if self._backend.is_remote:  # this may block, and `send` must not
+                self._max_bytes = self._writer.max_commit_bytes()
             self._on_begin(self)
             try:
                 if self._group is not None:
@@ -277,7 +287,7 @@ class Transaction:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if self._forks != lifecycle.forks:
+        if self._batches.forks != lifecycle.forks:
             return  # the parent process ends its own transaction
         with self._lock:
             if error is not None:
@@ -326,7 +336,7 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             encoder = self._encoder(topic)
             raw_key = encoder.raw_key(key)
@@ -426,7 +436,7 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             encoder = self._encoder(topic)
             state = encoder.state
@@ -437,7 +447,7 @@ class Transaction:
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
             pairs = header_tuple(headers) if headers else None
-            due_ms = due_time(delay, deliver_at, self._writer)
+            due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._writer)
             stamp = due_ms or clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate((stamp,), (pairs or (),), is_conditional)
@@ -446,8 +456,9 @@ class Transaction:
             size += RECORD_OVERHEAD + (HEADER_OVERHEAD * len(pairs) if pairs else 0)
             self._check_size(size + MAX_OVERHEAD)
             if partition is None:
-                partition = self._batches.choose(encoder, raw_key) if expected_end_offset is None else 0
-            encoder.check_partition(partition)
+                partition = self._batches.choose(encoder, raw_key) if len(log_ids) > 1 else 0
+            else:
+                encoder.check_partition(partition)
             if expected_key_offset is not None:
                 log_id = state.log_ids[partition]
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
@@ -540,7 +551,7 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             encoder = self._encoder(topic)
             if expected_end_offset is not None:
@@ -592,7 +603,7 @@ class Transaction:
             UnknownTopicError: The topic does not exist.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             state = self._encoder(topic).state
             wanted = cancellation(state, schedule_id, self._writer, missing_ok=missing_ok)
@@ -625,7 +636,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             self._check_open()
             if not isinstance(group, GroupMetadata):
@@ -642,7 +653,7 @@ class Transaction:
 
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
         self._check_open()
-        found = self._encoders.get(topic) if isinstance(topic, str | Topic) else None
+        found = self._encoders.get(topic) if isinstance(topic, (Topic, str)) else None
         if found is None:
             found = encoder_of(self._topics(topic) if isinstance(topic, str) else topic, self._backend)
             self._backend.topics.recent(found.state)
@@ -650,20 +661,13 @@ class Transaction:
         return found
 
     def _check_size(self, more: int) -> None:
+        if self._batches.bytes + more > self._max_bytes and not self._backend.is_remote:
+            self._max_bytes = self._writer.max_commit_bytes()
         if self._batches.bytes + more > self._max_bytes:
             raise RecordTooLargeError(
                 f"the transaction has {self._batches.bytes} bytes, and {more} more would exceed the store's "
                 f"max_commit_bytes={self._max_bytes}: commit it in parts, or raise the limit with store.alter()"
             )
-
-    def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
-        """Refuse to wait for a record's outcome while the transaction is open."""
-        self._refuse_forked()
-        raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
-
-    def _refuse_forked(self) -> None:
-        if self._forks != lifecycle.forks:
-            raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def _check_open(self) -> None:
         if self._phase is not TransactionPhase.OPEN:
@@ -691,7 +695,7 @@ class Transaction:
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
                 been committed.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             self._check_open()
             check_timeout(timeout)
@@ -703,7 +707,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        self._refuse_forked()
+        self._batches.refuse_forked()
         with self._lock:
             self._check_open()
             self._abort("the transaction was aborted")
@@ -711,7 +715,7 @@ class Transaction:
 
     def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this."""
-        if self._forks != lifecycle.forks:
+        if self._batches.forks != lifecycle.forks:
             return
         with self._lock:
             if self._phase is TransactionPhase.OPEN:

@@ -63,7 +63,7 @@ class LocalWriter:
     def commit_transaction(self, commit: Commit, timeout: float) -> None:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
-        TransactionCommit(self._engine, commit, self._id_claim, self._max_block).run(timeout)
+        TransactionCommit(self._engine, commit, self._id_claim, self._max_block).run(self, timeout)
 
     def settle(self, timeout: float | None) -> None:
         self._engine.settle(timeout)

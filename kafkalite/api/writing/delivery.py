@@ -238,7 +238,7 @@ class PendingBatch:
         """Return the records of a sealed batch as columns."""
         if self.columns is None:
             rows, end = self.rows, self.count * ROW
-            values, keys, stamps, headers = (rows[column:end:ROW] for column in range(ROW - 1))
+            values, keys, stamps, headers = rows[0:end:ROW], rows[1:end:ROW], rows[2:end:ROW], rows[3:end:ROW]
             has_keys = keys.count(None) < len(keys)
             pairs = [one or NO_HEADERS for one in headers] if self.has_headers else None
             self.columns = RawColumns(values, keys if has_keys else None, pairs, stamps)
@@ -246,6 +246,10 @@ class PendingBatch:
 
     def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected: int | None = None) -> Append:
         """Encode a sealed batch, and set `append`."""
+        if self.count == 1 and self.columns is None and not self.is_scheduled:
+            value, key, stamp, headers = self.rows[: ROW - 1]
+            self.append = Append(self.log_id, encoder.seal_one(value, key, stamp, headers, codec), self.topic, expected)
+            return self.append
         columns = self.sealed_columns()
         ids = columns.schedule_ids or self.rows[ROW - 1 : self.count * ROW : ROW] if self.is_scheduled else ()
         self.append = Append(self.log_id, encoder.seal(*columns.sealable(), codec=codec), self.topic, expected, ids)

@@ -73,7 +73,7 @@ class TopicView:
             self._adopt_partitions()
         self._read[place] = found
         if (written := self._written.get(place)) is None:
-            return None if found is None else found._replace(source=source)
+            return found if found is None or found.source is source else found._replace(source=source)
         value, timestamp_ms, headers = written
         if value is None:
             return None

@@ -6,9 +6,13 @@ One commit writes all batches, the offsets (`__consumer_offsets`), and the state
 The batches have no sequence numbers, because nothing is sent twice: an operation records whether it was appended. If
 the wait ends while another thread is committing the operation, the transaction withdraws it, so that it refuses to run.
 An empty commit after it then shows which happened first.
+
+Without offsets, delays or a transactional id, it is an ordinary commit. It gets `decide` only when it is withdrawn.
 """
 
-from kafkalite.backend import Commit
+from operator import attrgetter
+
+from kafkalite.backend import Commit, Writer
 from kafkalite.common.operation import Append
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError, TransactionStateError
 from kafkalite.local.groups.consumer import LocalMember
@@ -21,6 +25,8 @@ from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.prepared import prepare_all
 from kafkalite.storage.snapshot import Snapshot
 
+_schedule_ids = attrgetter("schedule_ids")
+
 
 class TransactionCommit:
     """One attempt to commit a transaction."""
@@ -28,17 +34,20 @@ class TransactionCommit:
     def __init__(self, engine: Engine, commit: Commit, identity: TransactionalIdClaim | None, max_block: float) -> None:
         self._engine = engine
         self._commit = commit
-        self._appends = prepare_all(list(commit.appends))
+        self._appends = commit.appends
         self._id_claim = identity
         self._max_block = max_block
         self._is_withdrawn = False
 
-    def run(self, timeout: float) -> None:
+    def run(self, writer: Writer, timeout: float) -> None:
         """Commit, with the outcomes of `Writer.commit_transaction`."""
         commit = self._commit
-        commit.decide = self._decide
+        if commit.member_offsets or commit.group_offsets or self._id_claim or any(map(_schedule_ids, commit.appends)):
+            self._appends, commit.decide = prepare_all(self._appends), self._decide
         try:
-            self._engine.commit(commit, timeout)
+            writer.commit_all((commit,), timeout)
+            if commit.error is not None:
+                raise commit.error
         except BaseException as failure:
             if isinstance(failure, StoreBusyError) and failure.__cause__ is None and not commit.is_done:
                 raise
@@ -75,7 +84,7 @@ class TransactionCommit:
             records += member.offset_records(snapshot, offsets)
         found = list(delayed.schedule(self._engine, snapshot, self._appends, commit.cancellations, replicas=1))
         if records:
-            found.append(Append(OFFSETS_LOG, internal_logs.batch_of(records)))
+            found.append(internal_logs.append_of(OFFSETS_LOG, records))
         if self._id_claim is not None:
             found += self._id_claim.committed(snapshot)
         return found
@@ -84,7 +93,7 @@ class TransactionCommit:
         """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
         if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
             return True
-        self._is_withdrawn = True
+        self._is_withdrawn, self._commit.decide = True, self._decide
         try:
             self._engine.decide(lambda _: [], self._max_block, waits=False)  # queued after it
         except KafkaliteError:

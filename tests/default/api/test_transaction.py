@@ -394,20 +394,20 @@ def test_a_block_whose_commit_had_an_unknown_outcome_does_not_say_that_nothing_w
 
 def test_commit_delayed_in_another_thread_is_withdrawn(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = store.topic("t")
-    real = engine_of(store).commit
+    real = engine_of(store).commit_all
     late: list[Operation] = []
 
-    def slow(operation: Operation, *arguments: Any, **named: Any) -> Operation:
+    def slow(operations: list[Operation], *arguments: Any) -> None:
         if not late:
-            late.append(operation)
+            late.extend(operations)
             raise OutcomeUnknownError("another thread is appending")
-        return real(operation, *arguments, **named)
+        real(operations, *arguments)
 
-    monkeypatch.setattr(engine_of(store), "commit", slow)
+    monkeypatch.setattr(engine_of(store), "commit_all", slow)
     with pytest.raises(StoreBusyError, match="nothing was committed"), store.transaction() as tx:
         delivery = tx.send(topic, b"x")
     with pytest.raises(TransactionStateError, match="withdrawn"):
-        real(late[0])
+        engine_of(store).commit(late[0])
     assert isinstance(delivery.exception(), StoreBusyError)
     assert values(store) == []
 
