@@ -1,7 +1,8 @@
 """The asynchronous iterators that `read` and `batches` return, built on a backend's `Reader`.
 
 Index lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields
-to other tasks, and an iterator that follows a topic sleeps on the loop's `LogWatcher`.
+to other tasks, and an iterator that follows a topic sleeps on the loop's `LogWatcher`. The follower of a key sleeps
+until its scan wakes it (`api.following`), and has no thread meanwhile, even on a connection.
 """
 
 import asyncio
@@ -14,11 +15,12 @@ from typing import Any, Final, Generic, TypeVar
 from kafkalite.aio.context import Context
 from kafkalite.aio.steps import CANCELLED
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
+from kafkalite.api.following import Follower
 from kafkalite.backend import Fetched, Reader
 from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import DedicatedThread, outcome
+from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet
 
 K = TypeVar("K")
@@ -68,8 +70,16 @@ class _Feed(Generic[S]):
                 except NothingYet as nothing:
                     self._spent = 0
                     interest, has_more = nothing.interest, nothing.ready
-                if not await self._context.until(interest, has_more, deadline):
+                if follower := self._follower():
+                    await _until_due(follower, deadline)
+                elif not await self._context.until(interest, has_more, deadline):
                     raise StopAsyncIteration
+
+    def _follower(self) -> Follower | None:
+        """Return the follower of a key, if the next records come from one."""
+        source = self._batches
+        reader = source._reader if isinstance(source, SplittingReader) and not source._parts else source
+        return reader if isinstance(reader, Follower) else None
 
     async def _yield_to_loop(self) -> None:
         self._spent += RECORDS_PER_LOOKUP
@@ -95,18 +105,26 @@ class _Feed(Generic[S]):
 class ThreadFeed(_Feed[S]):
     """A feed that reads in a dedicated thread, for sources that block, such as a network connection."""
 
-    def __init__(self, context: Context, begin: Callable[[], S]) -> None:
+    def __init__(self, context: Context, begin: Callable[[], S], *, is_lookup: bool = False) -> None:
         super().__init__(context, begin, in_thread=True)
+        self._begun = context.lookups.begin(begin) if is_lookup else None  # before later appends
         self._thread = DedicatedThread()
         self._taking: Future[Any] | None = None
 
-    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:  # noqa: ARG002  (`what` applies it)
+    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """Return the next records or batch. If the task is canceled, the next call returns its result."""
         with self._one_task():
             found: Any = _NOTHING_YET
+            deadline = Deadline(timeout)
             while found is _NOTHING_YET:
                 self._context.check_open()
-                taking = self._taking = self._taking or self._thread.begin(partial(self._take, what))
+                if self._batches is None and self._begun:
+                    self._batches = await outcome(self._begun)
+                if (follower := self._follower()) and not self._taking and not await _until_due(follower, deadline):
+                    raise StopAsyncIteration
+                is_short = follower and follower.source.topic.settings["key_index"]  # these share a few connections
+                begin = partial(self._context.threads.start, pool=READS) if is_short else self._thread.begin
+                taking = self._taking = self._taking or begin(partial(self._take, what))
                 try:
                     found = await outcome(taking)
                 except CANCELLED:
@@ -131,10 +149,19 @@ class ThreadFeed(_Feed[S]):
             return _NOTHING_YET
 
 
+async def _until_due(follower: Follower, deadline: Deadline) -> bool:
+    """Sleep while a follower is idle. Return False at the deadline."""
+    follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), (woken := asyncio.Event()).set)]
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(deadline.timeout()):
+            return not follower.is_idle() or await woken.wait()
+    return False
+
+
 def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
     if not context.is_remote:
         return _Feed(context, begin, in_thread=in_thread)
-    return ThreadFeed(context, begin if in_thread else context.lookups.begin(begin).result)  # before later appends
+    return ThreadFeed(context, begin, is_lookup=not in_thread)
 
 
 async def _next(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:

@@ -4,43 +4,37 @@ from collections import deque
 from collections.abc import Callable
 from typing import TypeVar
 
-from kafkalite.backend import Backend, Fetched, KeyPage, KeyRange, Range, Reader, Source
+from kafkalite.backend import Backend, Fetched, KeyPage, KeyRange, Source
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError
 from kafkalite.system import lifecycle
-from kafkalite.system.wakeup import Wait
 
 T = TypeVar("T")
 
 
 class KeyReader:
-    """A `Reader` that gets its first page at once, which fixes its end. If it follows, it then scans new records."""
+    """A `Reader` that gets its first page at once, unless the caller has it. That page fixes its end."""
 
-    def __init__(
-        self, backend: Backend, source: Source, wanted: KeyRange, *, follow: bool = False, wait: Wait | None = None
-    ) -> None:
+    def __init__(self, backend: Backend, source: Source, wanted: KeyRange, page: KeyPage | None = None) -> None:
         self._backend = backend
         self._source = source
         self._key = wanted.key
-        self._follow = follow
-        self._wait = wait
         self._forks = lifecycle.forks
-        self._follower: Reader | None = None
-        self._set(backend.history(source, wanted))
+        self._set(page or backend.history(source, wanted))
 
     def _set(self, page: KeyPage) -> None:
-        self._pending, self._page = deque(page.records), page
+        self._pending, self.page = deque(page.records), page
 
-    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)
         """Return the next records, passed through `decode`."""
         if self._forks != lifecycle.forks:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
         while not self._pending:
-            partition, _, start, end, damage = self._page
+            partition, _, start, end, damage = self.page
             if damage:
-                self._page = self._page._replace(damage=None)
+                self.page = self.page._replace(damage=None)
                 raise CorruptRecordError(damage)
             if start >= end:
-                return self._following().take(decode, timeout)
+                raise StopIteration
             self._set(self._backend.history(self._source, KeyRange(self._key, lambda _: partition, start, end)))  # noqa: B023
         try:
             decoded = decode(self._pending[0])
@@ -49,11 +43,3 @@ class KeyReader:
             raise
         self._pending.popleft()
         return decoded
-
-    def _following(self) -> Reader:
-        if not self._follow:
-            raise StopIteration
-        if self._follower is None:
-            rest = self._source._replace(ranges=[Range(self._page.partition, self._page.end, None)], only_key=self._key)
-            self._follower = self._backend.reader([rest], follow=True, wait=self._wait)
-        return self._follower

@@ -16,6 +16,7 @@ from kafkalite import accelerator
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail, plural
+from kafkalite.api.following import Follower
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
@@ -625,11 +626,15 @@ class Topic(Generic[K, V]):
             if (first is not None or start == "earliest") and (found := self._history(key, first)):
                 return found
         source = self._source(partition, key, start, until)
-        if source.only_key is None or not source.topic.settings["key_index"] or not source.ranges:
+        if source.only_key is None or not source.ranges or not (until is None or source.topic.settings["key_index"]):
             return self._backend.reader([source], follow=until is None, wait=wait)
+        if not source.topic.settings["key_index"]:
+            return Follower(self._handle, source, wait)
         ((number, first, end),) = source.ranges
         wanted = KeyRange(source.only_key, lambda _: number, None if start == "earliest" else first, end)
-        return KeyReader(self._backend, source, wanted, follow=until is None, wait=wait)
+        history = KeyReader(self._backend, source, wanted)
+        route = self._encoder.partition_of if partition is None else None
+        return Follower(self._handle, source, wait, history, route) if until is None else history
 
     def _history(self, key: K, start: int | None, last: int | None = None) -> Reader | None:
         """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""

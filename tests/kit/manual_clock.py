@@ -11,6 +11,8 @@ two ways only:
     manual_clock.advance(0.099)         # not committed yet
     manual_clock.advance(0.001)         # committed
 
+The follower of a key waits for a thread, so a test of its timeout needs `real_time`.
+
 A task still runs in its own thread, as in production, while the thread that moved the clock waits for it.
 """
 
@@ -149,6 +151,9 @@ class ManualClock:
     def _wait(self, sleeper: Sleeper, seconds: float) -> None:
         """A wait for records or for a change of a group. It may end early: the caller checks and waits again."""
         seconds = min(seconds, sleeper.max_sleep)
+        if threading.current_thread().name == "kafkalite-scan":  # its followers wait in real time
+            _real_sleep(sleeper, seconds)
+            return
         if _has_other_threads():
             end_ns = self._after(min(seconds, STEP_S))
             _real_sleep(sleeper, min(seconds, STEP_S))

@@ -49,6 +49,16 @@ def locked_by_another_process(lock: str = "write", *, briefly: bool = False) -> 
         yield
 
 
+def keys(store: Any) -> None:
+    """Followers of keys wait for their shared scan, and a writer runs meanwhile."""
+    topic = store.topic("chats", key=int, value=int, key_index=True)
+    waiting = [gevent.spawn(next, topic.read(key=key, until=None)) for key in range(GREENLETS)]
+    for key, greenlet in enumerate(waiting):
+        gevent.sleep(0.001)
+        topic.append(key, key=key)
+        assert greenlet.get(timeout=PATIENCE).value == key
+
+
 def writers(store: Any) -> None:
     """Appends, transactions and one shared producer, which all begin by waiting for another process."""
     topic = store.topic("numbers", value=int)

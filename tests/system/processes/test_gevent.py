@@ -19,7 +19,7 @@ STARTS = (
     "import connect patch fork",
     PATCHED_LAST,
 )
-SCENARIOS = ("writers", "lock_wait", "waits", "heartbeats", "handles", "reopens", "native_threads", "forks")
+SCENARIOS = ("writers", "lock_wait", "waits", "heartbeats", "handles", "reopens", "native_threads", "forks", "keys")
 # A store that is already open keeps its native locks, and blocks while it waits for another process.
 CASES = [(start, one) for start in STARTS for one in SCENARIOS if (start, one) != (PATCHED_LAST, "lock_wait")]
 

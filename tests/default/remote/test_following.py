@@ -1,0 +1,67 @@
+"""Followers of keys, beside Kafka clients and on a connection."""
+
+import asyncio
+import threading
+
+import confluent_kafka
+import pytest
+
+import kafkalite
+from kafkalite import Server, Store
+from tests.kit.following import follow, sleepers
+from tests.kit.manual_clock import until
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+
+def test_followers_get_only_committed_records(served: Store, server: Server, cluster: Store) -> None:
+    topics = [served.topic("t"), cluster.topic("t")]
+    producer = confluent_kafka.Producer({"bootstrap.servers": server.bootstrap, "transactional.id": "a"})
+    producer.init_transactions()
+    polling = topics[0].read(key=b"b", until=None, timeout=0)
+    followers = []
+    for value, end in [(b"1", "commit"), (b"aborted", "abort"), (b"2", "commit")]:
+        producer.begin_transaction()
+        producer.produce("t", value, b"a")
+        producer.flush()
+        followers += [follow(topic, b"a") for topic in topics]
+        if value == b"1":
+            assert list(topics[0].read(key=b"a", until=None, timeout=0)) == []
+        getattr(producer, f"{end}_transaction")()
+    for one in followers:
+        assert [next(one).value, next(one).value] == [b"1", b"2"]
+    topics[0].delete_records({0: 6})  # the scan's position is at the last marker
+    assert list(polling) == []
+
+
+@pytest.mark.parametrize("key_index", [True, False])
+def test_followers_continue_after_a_restart(served: Store, server: Server, cluster: Store, key_index: bool) -> None:
+    topic = served.topic("t", key_index=key_index)
+    followers = [follow(cluster.topic("t"), key) for key in (b"a", b"b")]
+    topic.append_many([b"", b""], keys=[b"a", b"b"])
+    assert [next(one).offset for one in followers] == [0, 1]
+    port = int(server.bootstrap.rpartition(":")[2])
+    server.close()
+    topic.append_many([b"", b""], keys=[b"a", b"b"])
+    with kafkalite.serve(served, port=port):
+        assert [next(one).offset for one in followers] == [2, 3]
+
+
+@pytest.mark.parametrize("key_index", [True, False])
+def test_waiting_tasks_have_no_threads_and_can_be_canceled(server: Server, key_index: bool) -> None:
+    async def run() -> None:
+        async with kafkalite.aio.connect(f"kafka://{server.bootstrap}") as store:
+            topic = await store.topic("t", key=int, value=int, key_index=key_index)
+            before = set(threading.enumerate())
+            followers = [topic.read(key=key, until=None) for key in range(40)]
+            tasks = [asyncio.ensure_future(anext(one)) for one in followers]
+            await asyncio.to_thread(until, lambda: sleepers() == 40)
+            assert len(set(threading.enumerate()) - before) < 20
+            for key, task in enumerate(tasks):
+                await topic.append(key, key=key)
+                await asyncio.sleep(key / 10_000)  # varies the step at which it is canceled
+                task.cancel()
+                await asyncio.wait([task])
+                assert (await anext(followers[key]) if task.cancelled() else task.result()).value == key
+
+    asyncio.run(run())

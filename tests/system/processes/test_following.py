@@ -1,0 +1,51 @@
+"""Followers of a key, with forks and signals."""
+
+import signal
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from kafkalite import Store
+from kafkalite.errors import ClosedError, ForkedError
+from tests.kit.following import follow, sleepers
+from tests.kit.forks import Forked, results, until
+
+
+def test_a_child_has_its_own_scan(open_store: Callable[..., Store], path: Path) -> None:
+    topic = open_store(path).topic("t", key_index=True)
+    inherited = follow(topic, b"a")
+
+    def child() -> object:
+        with pytest.raises(ForkedError):
+            next(inherited)
+        own = follow(topic, b"a")
+        topic.append(b"child", key=b"a")
+        return next(own).value
+
+    assert results([Forked(child)]) == [next(inherited).value] == [b"child"]
+
+
+def test_a_signal_ends_the_wait(open_store: Callable[..., Store], path: Path) -> None:
+    store = open_store(path)
+
+    def interrupt() -> None:
+        until(sleepers, "the follower waits")
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+
+    def child() -> None:
+        records = follow(store.topic("t"), b"a")
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt):
+            next(records)
+        store.topic("t").append(b"", key=b"a")
+        assert next(records).offset == 0
+        records = follow(store.topic("t"), b"b")
+        signal.signal(signal.SIGINT, lambda *_: store.close())
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(ClosedError):
+            next(records)
+
+    results([Forked(child)])
