@@ -36,7 +36,6 @@ import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import islice
 from typing import Final, Protocol, TypeVar
 
 import lmdb
@@ -520,11 +519,22 @@ def _may_have_work(engine: Engine) -> bool:
         return True
     with engine.reading, engine.snapshot() as transaction:
         first, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
-        changed = [key for key, _ in islice(index.rows(transaction, ledger.CHANGED), SMALL_TABLE_ROWS + 1)]
-        if len(changed) > SMALL_TABLE_ROWS or (first and ledger.DUE_KEY.unpack(first)[1] <= clock.now_ms()):
+        if first and ledger.DUE_KEY.unpack(first)[1] <= clock.now_ms():
             return True
-        topics = (ledger.owner(transaction, int.from_bytes(key[1:])) for key in changed)
-        return any(
-            topic.is_compacted or topic.settings["delete_finished"] or max(limits(topic)) >= 0
-            for topic in filter(None, topics)
-        )
+        log_id = -1
+        for _ in range(SMALL_TABLE_ROWS + 1):
+            if (changed := index.next_log(transaction, ledger.CHANGED, log_id + 1)) is None:
+                return False
+            if topic := ledger.owner(transaction, log_id := changed):
+                if _may_expire(transaction, topic, changed):
+                    break
+                log_id = min(end for end in map(sum, topic.extents) if end > changed) - 1  # skip its other partitions
+        return True
+
+
+def _may_expire(transaction: lmdb.Transaction, topic: TopicState, log_id: int) -> bool:
+    """Of many partitions, one stands for all: cleaning them at each new segment would halve the rate of appends."""
+    retention_ms, retention_bytes = limits(topic)
+    oldest = index.batch_at(transaction, log_id, 0) if topic.partition_count > SMALL_TABLE_ROWS else None
+    is_old = retention_ms >= 0 and (oldest is None or oldest.max_timestamp < clock.now_ms() - retention_ms)
+    return is_old or retention_bytes >= 0 or topic.is_compacted or bool(topic.settings["delete_finished"])

@@ -189,3 +189,19 @@ def test_check_detects_a_missing_row_of_the_ledger(tmp_path: Path, table: bytes)
         *_, (key, _) = published.table(engine_of(store), table)
         engine_of(store).index.write(index.put_rows, [(key, None)])
         assert not store.check().ok
+
+
+@pytest.mark.parametrize("retention_ms", [-1, 1000 * DAY])
+def test_a_new_segment_starts_no_cleaning_of_many_partitions_in_which_nothing_expires(
+    open_store: Open, path: Path, manual_clock: ManualClock, retention_ms: int
+) -> None:
+    store = open_store(path)
+    topic = store.topic("t", partitions=20, retention_ms=retention_ms)
+    between = store.topic("between", retention_ms=1)
+    topic.alter(partitions=40)
+    topic.append_many([b"v"] * 200, keys=[b"%d" % number for number in range(200)])
+    assert not cleaner._may_have_work(engine_of(store))
+    manual_clock.jump(2 * DAY)
+    assert cleaner._may_have_work(engine_of(store)) == (retention_ms > 0)
+    between.append(b"v")
+    assert cleaner._may_have_work(engine_of(store))
