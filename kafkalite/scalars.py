@@ -49,11 +49,11 @@ def _numeric_parameters(function: Callable[..., Any]) -> frozenset[int | str]:
     return frozenset(names | {index for index, name in enumerate(positional) if name in names})
 
 
-def plain_arguments(function: Callable[..., Any], args: Any, kwargs: Any, first: int = 0) -> tuple[Any, Any]:
-    """Convert the numeric arguments of a call. `first` is the position of `args[0]`."""
+def plain_arguments(function: Callable[..., Any], args: Any, kwargs: Any) -> tuple[Any, Any]:
+    """Convert the numeric arguments of a call."""
     numeric = _numeric_parameters(function)
     for index in range(len(args)):
-        if first + index in numeric:
+        if index in numeric:
             args = (*args[:index], plain_parts(args[index]), *args[index + 1 :])
     for name in numeric.intersection(kwargs):
         kwargs[name] = plain_parts(kwargs[name])

@@ -107,22 +107,22 @@ def call(method: F, *, is_resumable: bool = False) -> F:
     """Make a method one call: a handler that interrupts it cannot use kafkalite, and cannot close anything under it."""
 
     @functools.wraps(method)
-    def guard(self: object, /, *args: Any, **kwargs: Any) -> Any:
+    def guard(*args: Any, **kwargs: Any) -> Any:
         if not same_process[0]:
             notice_fork()
-        if "numpy" in sys.modules and (args or kwargs):
-            args, kwargs = plain_arguments(method, args, kwargs, 1)
+        if "numpy" in sys.modules and (kwargs or len(args) > 1):
+            args, kwargs = plain_arguments(method, args, kwargs)
         if threading.get_ident() != main.ident:
-            return method(self, *args, **kwargs)
+            return method(*args, **kwargs)
         outer = main.call
         if outer is not None and _refuse_handler(sys._getframe(1)) == "kafkalite":
-            return method(self, *args, **kwargs)
+            return method(*args, **kwargs)
         closes: list[Action] = []
         while True:
             try:
                 main.call = closes, is_resumable
                 # After a call with `*`, Python checks for signals. Ctrl-C there would drop an iterator's next batch.
-                return method(self, *args, **kwargs) if args or kwargs else method(self)
+                return method(*args, **kwargs) if kwargs else method(*args) if len(args) != 1 else method(args[0])
             except _Woken:
                 continue
             finally:
