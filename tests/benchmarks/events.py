@@ -43,7 +43,7 @@ STORE: Final = "events.klite"
 TURN: Final = 5000
 """How many events a program appends before it is the next one's turn."""
 KEYS: Final = 200
-ROUNDS: Final = 5
+ROUNDS: Final = 15
 ROUNDS_SECONDS: Final = 3.0
 """No further round of a measurement starts after this much CPU time."""
 EVENTS_PER_AGGREGATE: Final = 20
@@ -200,7 +200,19 @@ def measure_unknown_keys(outcome: Outcome, topic: Topic, table: sqlite3.Connecti
 
 
 def measure_replay(outcome: Outcome, name: str, topic: Topic, table: sqlite3.Connection) -> None:
-    outcome.add(f"replay, {name}", "µs", *least_cpu(lambda: length(topic.read()), lambda: length(table.execute(SCAN))))
+    """Both scans advance in turns, so that a change of the machine's speed affects them alike."""
+    seconds, count = [0.0, 0.0], 0
+    for _ in range(ROUNDS):
+        scans: list[Iterator[object]] = [topic.read(), table.execute(SCAN)]
+        taken = TURN
+        while taken == TURN:
+            for number, scan in enumerate(scans):
+                began, taken = time.process_time(), length(islice(scan, TURN))
+                seconds[number] += time.process_time() - began
+            count += taken
+        if sum(seconds) > ROUNDS_SECONDS:
+            break
+    outcome.add(f"replay, {name}", "µs", *(one * 1e6 / count for one in seconds))
 
 
 def merge(store: kafkalite.Store) -> None:

@@ -77,7 +77,7 @@ def mutated(data: bytes, chance: random.Random) -> bytes:
 def random_payload(chance: random.Random) -> tuple[bytes, list[int]]:
     """Return a payload and its offset deltas. A few have an item of the wrong type."""
     count = chance.choice((0, 1, 1, 1, 2, 3, 3, 17))
-    deltas = sorted(chance.sample(range(300), count)) if chance.random() < 0.3 else None
+    deltas = sorted(chance.choices(range(chance.choice((5, 300))), k=count)) if chance.random() < 0.3 else None
     columns: list[Any] = [
         chance.choices((None, b"", b"v", b"value", bytes(256), bytes(66_000)), (90, 90, 90, 90, 10, 1), k=count),
         chance.choices((None, b"", b"key"), k=count) if chance.random() < 0.9 else None,

@@ -36,7 +36,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk
 
 LOOKUP_BYTES: Final = 1 << 20
-LOOKUP_ROWS: Final = 1024
+LOOKUP_ROWS: Final = 2 * runs.MAX_RECORDS
 CHECK_EVERY_MS: Final = 1000
 SPAN_BYTES: Final = 32 * 1024
 """The frames of a run within this distance are copied together, with whatever lies between them."""

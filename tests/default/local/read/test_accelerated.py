@@ -6,6 +6,7 @@ import random
 import signal
 from collections.abc import Callable
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -18,6 +19,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend import KeyRange
 from kafkalite.formats.records.budget import Budget
 from kafkalite.local.read import table
+from kafkalite.storage.cleaner.log_start import remove_before
+from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk, lifecycle
 from tests.conftest import OpenStore
@@ -177,9 +180,18 @@ def test_a_lookup_notices_a_changed_schedule(store: Store, lookup: Lookup) -> No
     hook.assert_called_once()
 
 
-def test_the_log_start(topic: Any, lookup: Lookup) -> None:
-    topic.delete_records({0: 3})
-    assert (lookup(), in_c(lookup)) == (None, None)
+def test_the_log_start(store: Store, topic: Any, lookup: Lookup) -> None:
+    topic.append_many([b"removed", b"kept"], keys=[b"k", b"other"])
+    remove_before(engine_of(store), {LOG: 4})
+    assert in_c(lookup) is None
+
+
+def test_entries_in_any_order(store: Store, topic: Any) -> None:
+    write = partial(engine_of(store).locks.write.holding, 60, engine_of(store).index.write, index.put_rows)
+    for entries in [*permutations((0, 1, 2, 9), 3), (1, 1, 2), (0, 1, 2)]:
+        write([(key_index.row_key(LOG, b"k"), b"".join(map(key_index.ENTRY.pack, entries)))])
+        for read in (topic.get, topic.read, topic.tail, partial(topic.read, start=1)):
+            agreed(partial(read, key=b"k"))
 
 
 def test_a_changed_catalog(store: Store, topic: Any, lookup: Lookup) -> None:
