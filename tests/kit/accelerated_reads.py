@@ -26,7 +26,8 @@ from kafkalite.storage.journal.journal import Journal
 
 KEYS = [b"", b"a", b"a\0", b"b", b"k" * 255, b"k" * 256, b"k" * 300, *[b"frequent"] * 7]
 NUMBERS = [sign * (2**bits + more) for bits in (0, 5, 7, 8, 15, 16, 31, 32, 62) for sign in (1, -1) for more in (-1, 0)]
-ODD_ITEMS = [None, True, 1.5, "text", b"", (), {}, ((),), (("h",),), ((b"h", None),), 2**63 - 1, 2**64 - 1, -(2**63), 0]
+ODD_ITEMS: list[Any] = [None, True, 1.5, "text", b"", (), {}, ((),), (("h",),), ((b"h", None),)]
+ODD_ITEMS += [0, 2**63 - 1, 2**64 - 1, -(2**63)]
 HEADERS = [(), (), (("h", None),), (("é", b""), ("n" * 40, b"v" * 300)), (("", b"v"),) * 17]
 TAGS = bytes([0, 1, 0x7F, 0x80, 0x90, 0x91, 0x92, 0x95, 0xA1, *range(0xC0, 0xE1), 0xFF])
 

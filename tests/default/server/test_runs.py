@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from kafkalite import Store
+from kafkalite import Store, accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, envelope, native
@@ -18,6 +18,7 @@ from tests.default.local.read.test_log_reader_isolation import put
 from tests.default.local.read.test_runs import mixed_log, singles
 from tests.default.server import kit
 from tests.default.storage.kit import LOG, flip, frames_of
+from tests.kit.accelerated_reads import accepted, agreed
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
 
@@ -117,3 +118,11 @@ def test_a_fetch_does_not_wait_for_bytes_that_a_run_saves(
         topic.append(b"v")
     found = kit.fetch(client, "events", 0, min_bytes=6_000, max_wait_ms=600_000)
     assert 0 < len(found.records or b"") < 2_000
+
+
+@pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
+def test_a_fetch_decodes_its_run_in_c(store: Store) -> None:
+    singles(store, 20)
+    before = accepted("runs")
+    assert spans(agreed(lambda: fetch(store, 0))) == [(0, 19)]
+    assert accepted("runs") == before + 19
