@@ -10,7 +10,7 @@ functions.
 import os
 
 is_enabled = os.environ.get("KAFKALITE_PURE_PYTHON", "0") in ("", "0")
-"""Whether `c` may be used. A store handle keeps the value that it was opened with."""
+"""Whether `c` may be used. Tests change it before they open a store."""
 description = "with the C accelerator" if is_enabled else "pure Python: KAFKALITE_PURE_PYTHON is set"
 
 if is_enabled:

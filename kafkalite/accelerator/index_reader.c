@@ -119,8 +119,10 @@ static void apply_bounds(Rows *rows, Search *search)
     if (get(rows, rows->prefix, LOG_KEY) && expect(rows, rows->value.size == 24))
         first = (int64_t)load64(rows->value.at), high = (int64_t)load64(rows->value.at + 8);
     select_log(rows, T_BATCHES, search->log_id);
-    expect(rows, seek(rows, INT64_MAX)); /* at least the row of positions follows */
-    while (move(rows, names.prev) && load(rows)) {
+    bool is_latest = search->is_all && search->is_backward && search->limit == 1 && search->end == INT64_MAX;
+    high = is_latest ? INT64_MAX : high;
+    expect(rows, is_latest || seek(rows, INT64_MAX)); /* at least the row of positions follows */
+    while (!is_latest && move(rows, names.prev) && load(rows)) {
         if (is_published(rows, search->published, &batch)) {
             high = batch.last_offset + 1;
             break;

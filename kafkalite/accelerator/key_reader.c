@@ -15,7 +15,7 @@ static bool open_location(FrameReader *reader, Decoder *decoder, Location locati
 static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     Location found;
-    Search search = {.start = -1, .end = -1, .limit = 1, .is_all = true, .is_backward = true, .found = &found};
+    Search search = {.start = -1, .end = INT64_MAX, .limit = 1, .is_all = true, .is_backward = true, .found = &found};
     FrameReader reader = {0};
     Decoder decoder = {0};
     PyObject *type, *topic, *partition, *batch = NULL, *fields[COLUMNS] = {0}, *record = NULL;

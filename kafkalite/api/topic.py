@@ -509,7 +509,8 @@ class Topic(Generic[K, V]):
         """The common case of `get`, which waits for no flush. The first item is the result; None means: use `_get`."""
         if self._try_lookup is None or self._handle.is_closed or not (partition is None or type(partition) is int):
             return None
-        state, epoch, raw_key = self._state, self._state.epoch, self._encoder.raw_key(key)
+        state, epoch = self._state, self._state.epoch
+        raw_key = key if type(key) is bytes and self.key_serde.is_identity else self._encoder.raw_key(key)
         if partition is None:
             partition = self._encoder.partition_of(raw_key) if len(state.log_ids) > 1 else 0
         found = self._try_lookup(state, epoch, partition, raw_key)

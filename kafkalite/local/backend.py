@@ -30,7 +30,7 @@ from kafkalite.backend import (
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
-from kafkalite.config import describe_topic
+from kafkalite.config import INT64_MAX, describe_topic
 from kafkalite.errors import UnsupportedError
 from kafkalite.local.cleaning import delete_key, start_cleaner
 from kafkalite.local.read import log_reader, table
@@ -137,7 +137,9 @@ class LocalBackend:
         return table.latest_of_all(self._engine, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-        return table.history(self._engine, source, KeyRange(key, partition_of, last=1), flushes=True).latest()
+        return table.history(
+            self._engine, source, KeyRange(key, partition_of, None, INT64_MAX, 1), flushes=True
+        ).latest()
 
     def history(self, source: Source, wanted: KeyRange) -> KeyPage:
         return table.history(self._engine, source, wanted)

@@ -16,6 +16,7 @@ from kafkalite import accelerator
 from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Source
 from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
+from kafkalite.config import INT64_MAX
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.budget import current_budget, is_budget_spent
@@ -94,8 +95,9 @@ def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool)
     require_key_index(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
-    first, high = next(snapshot.bounds((log_id,)))
-    if is_all and snapshot.positions.published < snapshot.positions.tail:
+    is_latest = is_all and last == 1 and end == INT64_MAX  # as in `get`, which does not need the log's end
+    first, high = (snapshot.log_start_offset(log_id), INT64_MAX) if is_latest else next(snapshot.bounds((log_id,)))
+    if is_all and not is_latest and snapshot.positions.published < snapshot.positions.tail:
         high = snapshot.log_end_offset(log_id)
     start, end = first if start is None else start, high if end is None else min(end, high)
     if not first <= start <= high:
