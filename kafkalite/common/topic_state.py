@@ -70,7 +70,8 @@ class TopicState:
 
     __slots__ = (
         "__weakref__", "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents",
-        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "name", "overrides", "settings", "topic_id",
+        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "max_record_bytes", "name", "overrides",
+        "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -89,7 +90,9 @@ class TopicState:
         """Where added partitions start: above 0 if a repartition has removed some, so that no offset is reused."""
         self.is_unchosen: bool = value.get("unchosen", False)
         self.overrides: dict[str, Any] = value["settings"]
-        self.settings: dict[str, Any] = _DEFAULTS | config.normalized(self.overrides)
+        settings = _DEFAULTS | config.normalized(self.overrides)
+        self.max_record_bytes: int = min(settings["max_message_bytes"], config.MAX_RECORD_BYTES)
+        self.settings: dict[str, Any] = settings  # after the limit, which an encoder caches for these settings
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = log_ids_of(self.extents)
@@ -102,10 +105,6 @@ class TopicState:
     @property
     def partition_count(self) -> int:
         return len(self.log_ids)
-
-    @property
-    def max_record_bytes(self) -> int:
-        return int(min(self.settings["max_message_bytes"], config.MAX_RECORD_BYTES))
 
     @property
     def retention_ms(self) -> float:

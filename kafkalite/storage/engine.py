@@ -609,7 +609,7 @@ class Engine:
         name.
         """
         with self.reading, self.index.snapshot() as transaction:
-            if topic.epoch != (epoch := index.read_positions(transaction).catalog):
+            if topic.epoch != (epoch := index.catalog_epoch(transaction)):
                 catalog.revalidate(transaction, topic, epoch)
         return topic
 

@@ -511,6 +511,11 @@ def read_positions(transaction: lmdb.Transaction) -> Positions:
     return _new(Positions, _unpack_positions(row))
 
 
+def catalog_epoch(transaction: lmdb.Transaction) -> int:
+    """Return `Positions.catalog`, at a third of the cost of all fields."""
+    return int.from_bytes(transaction.get(POSITIONS, b"")[37:45])
+
+
 def write_positions(transaction: lmdb.Transaction, positions: tuple[int, ...]) -> None:
     """Write all fields of `Positions`."""
     transaction.put(POSITIONS, POSITIONS_ROW.pack(*positions))
