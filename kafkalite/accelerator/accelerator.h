@@ -1,6 +1,6 @@
 /* What the files of the accelerator share. __init__.py has its rules, and _c.pyi describes its functions.
  *
- * It uses only standard C and Python's limited API. It calls LMDB, XXH3 and zstd through their Python modules.
+ * It uses standard C, except in linux.c, and Python's limited API. It calls LMDB, XXH3 and zstd through Python.
  */
 #define PY_SSIZE_T_CLEAN
 #define Py_LIMITED_API 0x030B0000
@@ -9,8 +9,10 @@
 #include <stdint.h>
 #include <string.h>
 
-#ifdef __GNUC__
-#pragma GCC visibility push(hidden)
+#ifdef __linux__
+#include <fcntl.h>
+#include <sys/stat.h>
+#pragma GCC visibility push(hidden) /* so that no other library's function replaces one of the same name */
 #endif
 
 /* All numbers on disk are big-endian. */
@@ -19,14 +21,12 @@ static inline uint32_t load32(const uint8_t *at)
     return (uint32_t)at[0] << 24 | (uint32_t)at[1] << 16 | (uint32_t)at[2] << 8 | at[3];
 }
 
-static inline uint64_t load64(const uint8_t *at)
-{
-    return (uint64_t)load32(at) << 32 | load32(at + 4);
-}
+static inline uint64_t load64(const uint8_t *at) { return (uint64_t)load32(at) << 32 | load32(at + 4); }
 
 static inline void store32(uint8_t *at, uint32_t number)
 {
-    at[0] = (uint8_t)(number >> 24), at[1] = (uint8_t)(number >> 16), at[2] = (uint8_t)(number >> 8), at[3] = (uint8_t)number;
+    at[0] = (uint8_t)(number >> 24), at[1] = (uint8_t)(number >> 16), at[2] = (uint8_t)(number >> 8),
+    at[3] = (uint8_t)number;
 }
 
 static inline void store64(uint8_t *at, uint64_t number)
@@ -35,18 +35,18 @@ static inline void store64(uint8_t *at, uint64_t number)
     store32(at + 4, (uint32_t)number);
 }
 
-static inline void add64(uint8_t *at, uint64_t number)
-{
-    store64(at, load64(at) + number);
-}
+static inline void add64(uint8_t *at, uint64_t number) { store64(at, load64(at) + number); }
 
 /* The format: journal/frame.py, records/envelope.py, and the tables and the row of positions in index/index.py. */
 enum { FRAME_HEAD = 40, BATCH_PREFIX = 21, BATCH_FIELDS = 40, BATCH_HEAD = 61, MAGIC_NATIVE = 107 };
 enum { CODEC_BITS = 0x07, LOG_APPEND_TIME_BIT = 0x08, TRANSACTION_BITS = 0x30 };
-enum { T_LOGS = 1, T_BATCHES = 5, T_PRODUCERS = 6, T_POSITIONS = 7, T_KEYS = 11, T_CHANGED = 14, T_HISTORY = 20, LOG_KEY = 5 };
-enum { AT_TAIL = 0, AT_CHAIN = 8, AT_DURABLE = 16, AT_PUBLISHED = 24, AT_FLUSH_FAILED = 32, AT_ERA = 33, AT_CATALOG = 37,
-       AT_SEGMENT_SIZE = 45, AT_SPARE_SIZE = 53, AT_COMMITS = 61, AT_BATCHES = 69, AT_RECORDS = 77, AT_BYTES = 85,
-       AT_FLUSHES = 93, AT_FLUSH_US = 101, POSITIONS_SIZE = 109 };
+/* clang-format off */
+enum { T_LOGS = 1, T_BATCHES = 5, T_PRODUCERS = 6, T_POSITIONS = 7, T_KEYS = 11, T_CHANGED = 14, T_HISTORY = 20,
+       LOG_KEY = 5 };
+enum { AT_TAIL = 0, AT_CHAIN = 8, AT_DURABLE = 16, AT_PUBLISHED = 24, AT_FLUSH_FAILED = 32, AT_ERA = 33,
+       AT_CATALOG = 37, AT_SEGMENT_SIZE = 45, AT_SPARE_SIZE = 53, AT_COMMITS = 61, AT_BATCHES = 69, AT_RECORDS = 77,
+       AT_BYTES = 85, AT_FLUSHES = 93, AT_FLUSH_US = 101, POSITIONS_SIZE = 109 };
+/* clang-format on */
 
 #define FIELD(row, at) ((unsigned long long)load64((row) + (at)))
 #define BYTES(data, size) PyBytes_FromStringAndSize((const char *)(data), (Py_ssize_t)(size))
@@ -65,7 +65,9 @@ enum { AT_TAIL = 0, AT_CHAIN = 8, AT_DURABLE = 16, AT_PUBLISHED = 24, AT_FLUSH_F
     X(step) X(take) X(wall_ns) X(write)
 
 #define NAME_FIELD(name) PyObject *name;
-extern struct Names { NAMES(NAME_FIELD) } names;
+extern struct Names {
+    NAMES(NAME_FIELD)
+} names;
 
 /* How often each kind of call was accepted and declined. */
 enum Counter { CHECKS, LOOKUPS, RUNS, COMMITS, RECORDS, FLUSHES, COUNTERS };
@@ -91,7 +93,10 @@ static inline PyObject *new_named(PyObject *type, PyObject *fields)
 }
 
 /* Some bytes. With `at` NULL, it stands for msgpack's nil. */
-typedef struct { const uint8_t *at; size_t size; } Slice;
+typedef struct {
+    const uint8_t *at;
+    size_t size;
+} Slice;
 
 #include "msgpack.h"
 
@@ -112,4 +117,6 @@ bool visible_row(Slice stored, PyObject *view, uint8_t *row);
 void merge_flushed(uint8_t *positions, Flushed flushed, uint64_t end);
 
 /* The functions of each file. */
-extern PyMethodDef kafka_v2_functions[], operation_functions[], record_functions[], flush_functions[], positions_functions[], linux_functions[], decoder_functions[], frame_reader_functions[], index_reader_functions[], key_reader_functions[];
+extern PyMethodDef kafka_v2_functions[], operation_functions[], record_functions[], flush_functions[],
+    positions_functions[], linux_functions[], decoder_functions[], frame_reader_functions[], index_reader_functions[],
+    key_reader_functions[];

@@ -1,8 +1,8 @@
 /* Committer._append_in_python (storage/commit.py), for operations that only append to topics. The caller holds WRITE.
  *
- * Rows go straight into the LMDB transaction, and frames into a buffer. The journal is written only after all operations
- * have passed their checks, so aborting the transaction is enough to decline. No Python code runs between LMDB's
- * commit and marking the operations as done, so Ctrl-C cannot separate the two.
+ * Rows go straight into the LMDB transaction, and frames into a buffer. The journal is written only after all
+ * operations have passed their checks, so aborting the transaction is enough to decline. No Python code runs between
+ * LMDB's commit and marking the operations as done, so Ctrl-C cannot separate the two.
  */
 #include "commit.h"
 
@@ -11,7 +11,8 @@ static bool is_current(Commit *commit, PyObject *topic, bool *has_key_index)
 {
     int64_t epoch;
     PyObject *settings;
-    if (!to_integer(attribute(commit, topic, names.epoch), &epoch) || (uint64_t)epoch != load64(commit->positions + AT_CATALOG))
+    if (!to_integer(attribute(commit, topic, names.epoch), &epoch) ||
+        (uint64_t)epoch != load64(commit->positions + AT_CATALOG))
         return false;
     if (!(settings = attribute(commit, topic, names.settings)))
         return false;
@@ -75,14 +76,16 @@ static bool add_frame(Commit *commit, const Batch *batch, bool ends_operation)
 }
 
 /* One turn of the loop in Committer._add. It subtracts from `room` what Committer._build counts. */
-bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyObject *expected_end, bool is_last, int64_t *room)
+bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyObject *expected_end, bool is_last,
+               int64_t *room)
 {
     int64_t log_id, expected, latest;
     bool has_key_index = false;
     *room -= FRAME_HEAD + BATCH_HEAD + 7 + (int64_t)batch->payload.size;
     if (*room < 0 || !to_integer(log, &log_id) || log_id < FIRST_USER_LOG || log_id > UINT32_MAX)
         return false;
-    if (topic != Py_None && !(is_current(commit, topic, &has_key_index) && attribute(commit, topic, names.has_append_rules) == Py_False))
+    if (topic != Py_None &&
+        !(is_current(commit, topic, &has_key_index) && attribute(commit, topic, names.has_append_rules) == Py_False))
         return false;
     batch->log_id = (uint32_t)log_id, batch->length = (uint32_t)(BATCH_HEAD + batch->payload.size);
     if (!cached_end(commit, log, batch->log_id, &batch->offset, &latest) || batch->offset > INT64_MAX - batch->count)
@@ -94,7 +97,8 @@ bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyO
     latest = Py_MAX(latest, batch->max_timestamp);
     if (!put_batch(commit, batch, latest) || !add_frame(commit, batch, is_last))
         return false;
-    PyObject *end = own(commit, PyLong_FromLongLong(batch->offset + batch->count)), *time = own(commit, PyLong_FromLongLong(latest));
+    PyObject *end = own(commit, PyLong_FromLongLong(batch->offset + batch->count)),
+             *time = own(commit, PyLong_FromLongLong(latest));
     PyObject *pair = end && time ? own(commit, PyTuple_Pack(2, end, time)) : NULL;
     return pair && PyDict_SetItem(FIXED(ENDS), log, pair) == 0;
 }
@@ -103,7 +107,8 @@ bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyO
 bool begin_operation(Commit *commit, int64_t *room)
 {
     add64(commit->positions + AT_COMMITS, 1);
-    *room = (int64_t)load32(commit->positions + AT_SEGMENT_SIZE + 4) - load32(commit->positions + AT_TAIL + 4) - FRAME_HEAD;
+    *room =
+        (int64_t)load32(commit->positions + AT_SEGMENT_SIZE + 4) - load32(commit->positions + AT_TAIL + 4) - FRAME_HEAD;
     return !load32(commit->positions + AT_SEGMENT_SIZE);
 }
 
@@ -123,8 +128,8 @@ bool begin_commit(Commit *commit)
         !set(committer, names._next, own(commit, PyLong_FromLong(-1))) ||
         !to_integer(attribute(commit, committer, names._settings_epoch), &epoch) ||
         !(commit->frames = own(commit, PyByteArray_FromStringAndSize(NULL, 0))) ||
-        !read_flushed(FIXED(FLUSH_WORDS), &flushed) ||
-        !get_row(commit, (const uint8_t[]){T_POSITIONS}, 1, &row) || row.size != POSITIONS_SIZE)
+        !read_flushed(FIXED(FLUSH_WORDS), &flushed) || !get_row(commit, (const uint8_t[]){T_POSITIONS}, 1, &row) ||
+        row.size != POSITIONS_SIZE)
         return false;
     if ((commit->number = number) != next || PyDict_Size(FIXED(ENDS)) >= CACHED_LOGS)
         PyDict_Clear(FIXED(ENDS));
@@ -142,11 +147,13 @@ static bool plan_maintenance(Commit *commit)
     int64_t interval, batches;
     if (!to_integer(FIXED(READER_CHECK_INTERVAL), &interval) || !to_integer(FIXED(CHECK_BATCHES), &batches))
         return false;
-    if (commit->number % interval && FIELD(now, AT_BATCHES) / (uint64_t)batches == FIELD(commit->before, AT_BATCHES) / (uint64_t)batches &&
+    if (commit->number % interval &&
+        FIELD(now, AT_BATCHES) / (uint64_t)batches == FIELD(commit->before, AT_BATCHES) / (uint64_t)batches &&
         (FIELD(now, AT_SPARE_SIZE) || load32(now + AT_TAIL + 4) <= FIELD(now, AT_SEGMENT_SIZE) / 2))
         return true;
-    PyObject *progress = own(commit, Py_BuildValue("LKKKKK", commit->number, FIELD(commit->before, AT_BATCHES), FIELD(now, AT_BATCHES),
-                                         FIELD(now, AT_TAIL), FIELD(now, AT_SEGMENT_SIZE), FIELD(now, AT_SPARE_SIZE)));
+    PyObject *progress =
+        own(commit, Py_BuildValue("LKKKKK", commit->number, FIELD(commit->before, AT_BATCHES), FIELD(now, AT_BATCHES),
+                                  FIELD(now, AT_TAIL), FIELD(now, AT_SEGMENT_SIZE), FIELD(now, AT_SPARE_SIZE)));
     return progress && own(commit, CALL_METHOD(commit->committer, names._plan_maintenance, progress));
 }
 
@@ -159,15 +166,17 @@ bool end_commit(Commit *commit, PyObject *operations)
     if (!publishes || !put_row(commit, (const uint8_t[]){T_POSITIONS}, 1, commit->positions, POSITIONS_SIZE))
         return false;
     if (!write_directly(commit, publishes == Py_True) && !PyErr_Occurred())
-        own(commit, PyObject_CallFunction(attribute(commit, committer, names._write_frames), "K(O)KO", FIELD(commit->before, AT_TAIL), commit->frames,
-                                        FIELD(commit->positions, AT_TAIL), Py_True));
+        own(commit, PyObject_CallFunction(attribute(commit, committer, names._write_frames), "K(O)KO",
+                                          FIELD(commit->before, AT_TAIL), commit->frames,
+                                          FIELD(commit->positions, AT_TAIL), Py_True));
     if (PyErr_Occurred() || !call(commit, commit->transaction, names.commit))
         return false;
     commit->is_committed = true;
     for (Py_ssize_t index = 0; operations && index < PyTuple_Size(operations); index++)
         if (!set(PyTuple_GetItem(operations, index), names.is_done, Py_True))
             return false;
-    return set(committer, names._next, own(commit, PyLong_FromUnsignedLongLong((uint64_t)commit->number + 1))) && plan_maintenance(commit);
+    return set(committer, names._next, own(commit, PyLong_FromUnsignedLongLong((uint64_t)commit->number + 1))) &&
+           plan_maintenance(commit);
 }
 
 /* After a failure. An error of LMDB only declines: Python then meets it too, and may enlarge the map. */

@@ -3,9 +3,13 @@
 
 enum { FIRST_USER_LOG = 16, CACHED_LOGS = 100000, MAX_FRAME_BYTES = 1 << 20, MAX_OWNED = 160 };
 
-/* The items of Committer.fixed: objects that are never replaced. Looking them up by name would cost a tenth of a commit. */
-enum { F_WRITE_LOCK, F_FLUSH_LOCK, F_IS_FLUSHING, F_IS_READING, F_START_READING, F_END_READING, F_INDEX, F_ENDS, F_QUEUE, F_IS_FULL,
-       F_FLUSH_WORDS, F_SEGMENT_CHANGES, F_JOURNAL, F_IS_SINGLE_FILE, F_CLOCK, F_DISK, F_PLAIN_WRITE, F_READER_CHECK_INTERVAL, F_CHECK_BATCHES };
+/* The items of Committer.fixed: objects that are never replaced. Looking them up by name would cost a tenth of a
+ * commit. */
+/* clang-format off */
+enum { F_WRITE_LOCK, F_FLUSH_LOCK, F_IS_FLUSHING, F_IS_READING, F_START_READING, F_END_READING, F_INDEX, F_ENDS,
+       F_QUEUE, F_IS_FULL, F_FLUSH_WORDS, F_SEGMENT_CHANGES, F_JOURNAL, F_IS_SINGLE_FILE, F_CLOCK, F_DISK,
+       F_PLAIN_WRITE, F_READER_CHECK_INTERVAL, F_CHECK_BATCHES };
+/* clang-format on */
 
 #define FIXED(name) PyTuple_GetItem(commit->fixed, F_##name)
 
@@ -45,7 +49,8 @@ bool to_slice(PyObject *object, Slice *slice);
 bool begin_commit(Commit *commit);
 bool begin_operation(Commit *commit, int64_t *room);
 bool is_met(Commit *commit, PyObject *topic, PyObject *log, PyObject *key, int64_t expected);
-bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyObject *expected_end, bool is_last, int64_t *room);
+bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyObject *expected_end, bool is_last,
+               int64_t *room);
 bool end_commit(Commit *commit, PyObject *operations);
 void abort_commit(Commit *commit);
 

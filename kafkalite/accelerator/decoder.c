@@ -15,8 +15,9 @@ static PyObject *new_bytes(Decoder *decoder, Slice bytes)
 static bool read_header(Slice *data, Slice *name, Slice *value)
 {
     uint64_t size;
-    return read_tag(data, 0x92, 0x92) && (read_number(data, 0xA0, 0xBF, 0, &size) || read_number(data, 0xD9, 0xDB, 1, &size))
-        && read_slice(data, size, name) && is_utf8(name->at, (int64_t)size) && read_bytes(data, value);
+    return read_tag(data, 0x92, 0x92) &&
+           (read_number(data, 0xA0, 0xBF, 0, &size) || read_number(data, 0xD9, 0xDB, 1, &size)) &&
+           read_slice(data, size, name) && is_utf8(name->at, (int64_t)size) && read_bytes(data, value);
 }
 
 /* Read the headers of one record, as a tuple unless `result` is NULL. Return their number, or -1. */
@@ -90,22 +91,24 @@ static bool decompress(Decoder *decoder, Slice *payload, size_t max_bytes)
 bool open_batch(Decoder *decoder, Slice batch, size_t max_bytes)
 {
     const uint8_t *at = batch.at;
-    if (batch.size < BATCH_HEAD || batch.size > max_bytes || load32(at + 8) != batch.size - 12 || at[16] != MAGIC_NATIVE)
+    if (batch.size < BATCH_HEAD || batch.size > max_bytes || load32(at + 8) != batch.size - 12 ||
+        at[16] != MAGIC_NATIVE)
         return false;
     uint32_t last_delta = load32(at + 23), count = load32(at + 57), codec = at[22] & CODEC_BITS;
     if (load64(at) > INT64_MAX / 2 || last_delta >= INT32_MAX || count > last_delta + 1 || at[22] & TRANSACTION_BITS)
         return false;
     decoder->base_offset = (int64_t)load64(at), decoder->last_offset = decoder->base_offset + last_delta;
-    decoder->leader_epoch = (int32_t)load32(at + 12), decoder->attributes = (int16_t)(at[21] << 8 | at[22]) & ~CODEC_BITS;
+    decoder->leader_epoch = (int32_t)load32(at + 12),
+    decoder->attributes = (int16_t)(at[21] << 8 | at[22]) & ~CODEC_BITS;
     decoder->timestamp = (int64_t)load64(at + (at[22] & LOG_APPEND_TIME_BIT ? 35 : 27));
     decoder->count = count, decoder->taken = decoder->headers = 0;
     Slice data = {at + BATCH_HEAD, batch.size - BATCH_HEAD};
     if (codec && (codec != ZSTD || !decompress(decoder, &data, max_bytes)))
         return false;
     decoder->size = (int64_t)data.size;
-    return read_tag(&data, 0x95, 0x95) && check_column(decoder, &data, VALUES) && check_column(decoder, &data, KEYS)
-        && check_column(decoder, &data, TIMESTAMPS) && check_column(decoder, &data, HEADERS)
-        && check_column(decoder, &data, OFFSETS) && !data.size;
+    return read_tag(&data, 0x95, 0x95) && check_column(decoder, &data, VALUES) && check_column(decoder, &data, KEYS) &&
+           check_column(decoder, &data, TIMESTAMPS) && check_column(decoder, &data, HEADERS) &&
+           check_column(decoder, &data, OFFSETS) && !data.size;
 }
 
 /* Set five fields, which the caller releases even after a failure, or with NULL skip the record.
@@ -123,8 +126,9 @@ bool take_record(Decoder *decoder, PyObject **fields)
     decoder->taken++;
     if (read_headers(decoder, &data[HEADERS], fields ? &fields[HEADERS] : NULL) < 0)
         return !PyErr_Occurred() && PyErr_NoMemory(); /* is_utf8() has cleared it, but it is too late to decline */
-    return !fields || ((fields[OFFSETS] = PyLong_FromLongLong(offset)) && (fields[TIMESTAMPS] = PyLong_FromLongLong(timestamp))
-                       && (fields[KEYS] = new_bytes(decoder, key)) && (fields[VALUES] = new_bytes(decoder, value)));
+    return !fields ||
+           ((fields[OFFSETS] = PyLong_FromLongLong(offset)) && (fields[TIMESTAMPS] = PyLong_FromLongLong(timestamp)) &&
+            (fields[KEYS] = new_bytes(decoder, key)) && (fields[VALUES] = new_bytes(decoder, value)));
 }
 
 bool add_to_columns(Decoder *decoder, PyObject *const *columns)
@@ -162,14 +166,16 @@ static PyObject *extend_run(PyObject *Py_UNUSED(module), PyObject *arguments)
     Decoder decoder = {0};
     PyObject *columns[COLUMNS], *batch, *later;
     long long epoch, attributes, max_bytes, last, room, stored, count;
-    if (!PyArg_ParseTuple(arguments, "(OOOOO)OOLLLOLLLL", columns, columns + 1, columns + 2, columns + 3, columns + 4, &later,
-                          &decoder.get_decompress, &epoch, &attributes, &max_bytes, &batch, &last, &room, &stored, &count))
+    if (!PyArg_ParseTuple(arguments, "(OOOOO)OOLLLOLLLL", columns, columns + 1, columns + 2, columns + 3, columns + 4,
+                          &later, &decoder.get_decompress, &epoch, &attributes, &max_bytes, &batch, &last, &room,
+                          &stored, &count))
         return NULL;
     Py_buffer data;
-    for (Py_INCREF(batch); batch && room > 0 && PyObject_GetBuffer(batch, &data, PyBUF_SIMPLE) == 0; batch = PyIter_Next(later)) {
+    for (Py_INCREF(batch); batch && room > 0 && PyObject_GetBuffer(batch, &data, PyBUF_SIMPLE) == 0;
+         batch = PyIter_Next(later)) {
         Slice bytes = {data.buf, (size_t)data.len};
-        bool belongs = open_batch(&decoder, bytes, (size_t)max_bytes) && decoder.leader_epoch == epoch
-                    && decoder.attributes == attributes && decoder.base_offset > last;
+        bool belongs = open_batch(&decoder, bytes, (size_t)max_bytes) && decoder.leader_epoch == epoch &&
+                       decoder.attributes == attributes && decoder.base_offset > last;
         while (belongs && decoder.taken < decoder.count)
             belongs = add_to_columns(&decoder, columns);
         PyBuffer_Release(&data);
@@ -180,7 +186,8 @@ static PyObject *extend_run(PyObject *Py_UNUSED(module), PyObject *arguments)
         Py_DECREF(batch);
     }
     close_decoder(&decoder);
-    PyObject *result = PyErr_Occurred() ? NULL : Py_BuildValue("OLLLL", batch ? batch : Py_None, last, room, stored, count);
+    PyObject *result =
+        PyErr_Occurred() ? NULL : Py_BuildValue("OLLLL", batch ? batch : Py_None, last, room, stored, count);
     Py_XDECREF(batch);
     return result;
 }

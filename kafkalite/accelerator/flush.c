@@ -7,7 +7,8 @@ static bool read_positions(Commit *commit)
     Slice row = {0};
     if (own(commit, CALL(FIXED(START_READING), Py_False)) != Py_True)
         return false;
-    if (attribute(commit, FIXED(INDEX), names.is_closed) == Py_False && (commit->transaction = call(commit, FIXED(INDEX), names.begin)))
+    if (attribute(commit, FIXED(INDEX), names.is_closed) == Py_False &&
+        (commit->transaction = call(commit, FIXED(INDEX), names.begin)))
         get_row(commit, (const uint8_t[]){T_POSITIONS}, 1, &row);
     abort_commit(commit);
     call_finally(FIXED(END_READING), NULL, NULL);
@@ -23,11 +24,12 @@ static bool lead(Commit *commit, PyObject *flusher, uint64_t end, PyObject *dead
         return false;
     unsigned long long tail = FIELD(commit->positions, AT_TAIL), start = FIELD(commit->positions, AT_DURABLE);
     if (commit->positions[AT_FLUSH_FAILED] || start >= end || end > tail ||
-        !to_integer(attribute(commit, flusher, names._last_ns), &last_ns) || !to_integer(call(commit, FIXED(CLOCK), names.awake_ns), &started) ||
-        !(words = flush_words(FIXED(FLUSH_WORDS))))
+        !to_integer(attribute(commit, flusher, names._last_ns), &last_ns) ||
+        !to_integer(call(commit, FIXED(CLOCK), names.awake_ns), &started) || !(words = flush_words(FIXED(FLUSH_WORDS))))
         return false;
     words[FLUSH_DUE] = (uint64_t)(started + last_ns);
-    PyObject *first = own(commit, PyLong_FromUnsignedLongLong(start)), *last = own(commit, PyLong_FromUnsignedLongLong(tail)), *hook;
+    PyObject *first = own(commit, PyLong_FromUnsignedLongLong(start)),
+             *last = own(commit, PyLong_FromUnsignedLongLong(tail)), *hook;
     if (!first || !last || !own(commit, CALL_METHOD(flusher, names._flush, first, last, deadline, Py_False)) ||
         !to_integer(call(commit, FIXED(CLOCK), names.awake_ns), &finished) ||
         !(words = flush_words(FIXED(FLUSH_WORDS))))
@@ -36,7 +38,8 @@ static bool lead(Commit *commit, PyObject *flusher, uint64_t end, PyObject *dead
     slot[0] = tail, slot[1] = tail ^ FLUSH_CHECK;
     words[FLUSH_TOOK] += (uint64_t)(finished - started) / 1000, words[FLUSH_COUNT] += 1, words[FLUSH_DUE] = 0;
     return (hook = attribute(commit, FIXED(DISK), names.on_step)) &&
-           (hook == Py_None || own(commit, PyObject_CallFunction(attribute(commit, FIXED(DISK), names.step), "s", "published"))) &&
+           (hook == Py_None ||
+            own(commit, PyObject_CallFunction(attribute(commit, FIXED(DISK), names.step), "s", "published"))) &&
            set(flusher, names._last_ns, own(commit, PyLong_FromLongLong(last_ns + (finished - started - last_ns) / 5)));
 }
 

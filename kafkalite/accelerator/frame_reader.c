@@ -10,7 +10,8 @@ bool release_map(FrameReader *reader)
     if (reader->map && !PyErr_Occurred()) {
         PyObject *counter = PyObject_GetAttr(reader->journal, names._changes);
         PyObject *now = counter ? PySequence_GetItem(counter, 0) : NULL;
-        reader->is_stale |= !now || PyObject_RichCompareBool(now, PyTuple_GetItem(reader->map, MAP_CHANGES), Py_EQ) != 1;
+        reader->is_stale |=
+            !now || PyObject_RichCompareBool(now, PyTuple_GetItem(reader->map, MAP_CHANGES), Py_EQ) != 1;
         Py_XDECREF(counter);
         Py_XDECREF(now);
     }
@@ -41,9 +42,9 @@ static PyObject *verified_copy(const uint8_t *frame, unsigned log_id, int64_t po
         return NULL;
     Slice batch;
     PyObject *copy = BYTES(frame + FRAME_HEAD, length);
-    if (slice_of(copy, &batch) && xxh3(batch.at + 21, 40, 0, &digest)
-        && xxh3(batch.at + BATCH_HEAD, batch.size - BATCH_HEAD, digest, &digest)
-        && chain_of(head, batch.at, digest, (uint64_t)position, &digest) && digest == chain)
+    if (slice_of(copy, &batch) && xxh3(batch.at + 21, 40, 0, &digest) &&
+        xxh3(batch.at + BATCH_HEAD, batch.size - BATCH_HEAD, digest, &digest) &&
+        chain_of(head, batch.at, digest, (uint64_t)position, &digest) && digest == chain)
         return copy;
     Py_XDECREF(copy);
     return NULL;
@@ -60,7 +61,9 @@ PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
         return verified_copy((const uint8_t *)reader->data.buf + at, reader->log_id, position, length);
     Slice frame; /* The platform reads without a map, or else this raises the error. */
     PyObject *read = PyObject_CallMethod(reader->journal, "read", "LL", (long long)position, size);
-    PyObject *batch = slice_of(read, &frame) && frame.size == (size_t)size ? verified_copy(frame.at, reader->log_id, position, length) : NULL;
+    PyObject *batch = slice_of(read, &frame) && frame.size == (size_t)size
+                          ? verified_copy(frame.at, reader->log_id, position, length)
+                          : NULL;
     Py_XDECREF(read);
     return batch;
 }
@@ -70,13 +73,15 @@ static PyObject *read_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
     FrameReader reader = {0};
     PyObject *rows, *unused;
     long long end, max_length, room;
-    if (!PyArg_ParseTuple(arguments, "OIO!LLL", &reader.journal, &reader.log_id, &PyList_Type, &rows, &end, &max_length, &room))
+    if (!PyArg_ParseTuple(arguments, "OIO!LLL", &reader.journal, &reader.log_id, &PyList_Type, &rows, &end, &max_length,
+                          &room))
         return NULL;
     PyObject *batches = PyList_New(0);
     for (Py_ssize_t index = 0; batches && room > 0 && index < PyList_Size(rows); index++) {
         long long last_offset, position, length;
-        if (!PyArg_ParseTuple(PyList_GetItem(rows, index), "LLLOO", &last_offset, &position, &length, &unused, &unused)
-            || last_offset >= end || length > max_length || !append_new(batches, read_batch_at(&reader, position, length)))
+        if (!PyArg_ParseTuple(PyList_GetItem(rows, index), "LLLOO", &last_offset, &position, &length, &unused,
+                              &unused) ||
+            last_offset >= end || length > max_length || !append_new(batches, read_batch_at(&reader, position, length)))
             break;
         room -= length;
     }

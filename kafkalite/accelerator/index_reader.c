@@ -51,9 +51,11 @@ static bool move(Rows *rows, PyObject *method) { return call(rows, rows->cursor,
 /* Return whether the current item, a pair of key and value, has the prefix. */
 static bool has_prefix(Rows *rows)
 {
-    return expect(rows, slice_of(PyTuple_GetItem(rows->item, 0), &rows->key) && slice_of(PyTuple_GetItem(rows->item, 1), &rows->value))
-        && rows->key.size >= rows->prefix_size && !memcmp(rows->key.at, rows->prefix, rows->prefix_size)
-        && expect(rows, rows->key.size == rows->prefix_size + 8 && load64(rows->key.at + rows->prefix_size) < INT64_MAX);
+    return expect(rows, slice_of(PyTuple_GetItem(rows->item, 0), &rows->key) &&
+                            slice_of(PyTuple_GetItem(rows->item, 1), &rows->value)) &&
+           rows->key.size >= rows->prefix_size && !memcmp(rows->key.at, rows->prefix, rows->prefix_size) &&
+           expect(rows,
+                  rows->key.size == rows->prefix_size + 8 && load64(rows->key.at + rows->prefix_size) < INT64_MAX);
 }
 
 static bool load(Rows *rows) { return move(rows, names.item) && has_prefix(rows); }
@@ -63,7 +65,8 @@ static bool is_published(Rows *rows, uint64_t published, Location *batch)
 {
     if (!expect(rows, rows->value.size >= 20 && load64(rows->value.at) <= INT64_MAX))
         return false;
-    *batch = (Location){0, (int64_t)load64(rows->key.at + LOG_KEY), (int64_t)load64(rows->value.at), load32(rows->value.at + 8)};
+    *batch = (Location){0, (int64_t)load64(rows->key.at + LOG_KEY), (int64_t)load64(rows->value.at),
+                        load32(rows->value.at + 8)};
     return (uint64_t)batch->position < published || rows->value.size > 20;
 }
 
@@ -82,7 +85,8 @@ static PyObject *find_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
     unsigned log_id;
     unsigned long long published;
     long long offset, last, max_rows, room;
-    if (!PyArg_ParseTuple(arguments, "OOKILLLL", &type, &rows.transaction, &published, &log_id, &offset, &last, &max_rows, &room))
+    if (!PyArg_ParseTuple(arguments, "OOKILLLL", &type, &rows.transaction, &published, &log_id, &offset, &last,
+                          &max_rows, &room))
         return NULL;
     select_log(&rows, T_BATCHES, log_id);
     PyObject *found = PyList_New(0), *items = found && seek(&rows, offset) ? PyObject_GetIter(rows.cursor) : NULL;
@@ -90,8 +94,9 @@ static PyObject *find_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
         Py_CLEAR(rows.item);
         if (!(rows.item = PyIter_Next(items)) || !has_prefix(&rows) || !is_published(&rows, published, &batch))
             break;
-        PyObject *fields = Py_BuildValue("LLLLO", (long long)batch.last_offset, (long long)batch.position, (long long)batch.length,
-                                         (long long)load64(rows.value.at + 12), rows.value.size > 20 ? Py_True : Py_False);
+        PyObject *fields =
+            Py_BuildValue("LLLLO", (long long)batch.last_offset, (long long)batch.position, (long long)batch.length,
+                          (long long)load64(rows.value.at + 12), rows.value.size > 20 ? Py_True : Py_False);
         if (!append_new(found, new_named(type, fields)) || (room -= batch.length) <= 0 || batch.last_offset >= last)
             break;
     }
@@ -160,7 +165,8 @@ static void find_offsets(Rows *rows, Search *search)
     PyObject *held = Py_NewRef(rows->item);
     Slice newest = rows->value;
     select_log(rows, T_HISTORY, search->log_id);
-    rows->prefix[5] = (uint8_t)(token_size >> 8), rows->prefix[6] = (uint8_t)token_size, rows->prefix_size = 7 + token_size;
+    rows->prefix[5] = (uint8_t)(token_size >> 8), rows->prefix[6] = (uint8_t)token_size,
+    rows->prefix_size = 7 + token_size;
     memcpy(rows->prefix + 7, search->token, token_size);
     if (!search->is_backward) {
         bool has_row = seek(rows, search->start), wants_more = true;
@@ -169,8 +175,10 @@ static void find_offsets(Rows *rows, Search *search)
         if (wants_more)
             add_entries(rows, search, newest);
     } else if (add_entries(rows, search, newest)) {
-        bool has_row = seek(rows, search->end), wants_more = !has_row || !load(rows) || add_entries(rows, search, rows->value);
-        for (PyObject *step = has_row ? names.prev : names.last; wants_more && move(rows, step) && load(rows); step = names.prev)
+        bool has_row = seek(rows, search->end),
+             wants_more = !has_row || !load(rows) || add_entries(rows, search, rows->value);
+        for (PyObject *step = has_row ? names.prev : names.last; wants_more && move(rows, step) && load(rows);
+             step = names.prev)
             wants_more = add_entries(rows, search, rows->value);
     }
     Py_DECREF(held);

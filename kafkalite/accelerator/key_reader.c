@@ -9,7 +9,8 @@ static bool open_location(FrameReader *reader, Decoder *decoder, Location locati
     Slice data;
     Py_XDECREF(*batch);
     *batch = read_batch_at(reader, location.position, location.length);
-    return slice_of(*batch, &data) && open_batch(decoder, data, MAX_DECODED_BYTES) && decoder->last_offset == location.last_offset;
+    return slice_of(*batch, &data) && open_batch(decoder, data, MAX_DECODED_BYTES) &&
+           decoder->last_offset == location.last_offset;
 }
 
 static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
@@ -19,17 +20,20 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
     FrameReader reader = {0};
     Decoder decoder = {0};
     PyObject *type, *topic, *partition, *batch = NULL, *fields[COLUMNS] = {0}, *record = NULL;
-    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOOO", &search.transaction, &search.flush_words, &search.epoch, &search.log_id,
-                          &search.token, &search.token_size, &reader.journal, &decoder.get_decompress, &type, &topic, &partition))
+    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOOO", &search.transaction, &search.flush_words, &search.epoch,
+                          &search.log_id, &search.token, &search.token_size, &reader.journal, &decoder.get_decompress,
+                          &type, &topic, &partition))
         return NULL;
     reader.log_id = search.log_id;
     bool is_valid = search_key(&search);
     if (is_valid && search.count)
-        is_valid = open_location(&reader, &decoder, found, &batch) && skip_to(&decoder, found.offset) && take_record(&decoder, fields);
+        is_valid = open_location(&reader, &decoder, found, &batch) && skip_to(&decoder, found.offset) &&
+                   take_record(&decoder, fields);
     if (release_map(&reader) && is_valid)
         record = !search.count || fields[VALUES] == Py_None
-            ? Py_NewRef(Py_None)
-            : new_named(type, PyTuple_Pack(7, topic, partition, fields[0], fields[1], fields[2], fields[3], fields[4]));
+                     ? Py_NewRef(Py_None)
+                     : new_named(type, PyTuple_Pack(7, topic, partition, fields[0], fields[1], fields[2], fields[3],
+                                                    fields[4]));
     for (int index = 0; index < COLUMNS; index++)
         Py_XDECREF(fields[index]);
     Py_XDECREF(batch);
@@ -44,11 +48,13 @@ static PyObject *find_key(PyObject *Py_UNUSED(module), PyObject *arguments)
     Search search = {.found = found};
     PyObject *optional[3];
     long long last, max_records, *numbers[] = {&search.start, &search.end, &last};
-    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOpL", &search.transaction, &search.flush_words, &search.epoch, &search.log_id,
-                          &search.token, &search.token_size, optional, optional + 1, optional + 2, &search.is_all, &max_records))
+    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOpL", &search.transaction, &search.flush_words, &search.epoch,
+                          &search.log_id, &search.token, &search.token_size, optional, optional + 1, optional + 2,
+                          &search.is_all, &max_records))
         return NULL;
     for (int index = 0, overflow; index < 3; index++) {
-        *numbers[index] = PyLong_CheckExact(optional[index]) ? PyLong_AsLongLongAndOverflow(optional[index], &overflow) : -1;
+        *numbers[index] =
+            PyLong_CheckExact(optional[index]) ? PyLong_AsLongLongAndOverflow(optional[index], &overflow) : -1;
         if (*numbers[index] < 0 && optional[index] != Py_None)
             return decline(LOOKUPS);
     }
@@ -79,14 +85,17 @@ static bool end_part(Page *page)
     }
     PyObject *columns = new_named(page->columns_type, fields);
     PyObject *is_append_time = page->append_time_bit ? Py_True : Py_False;
-    fields = columns ? Py_BuildValue("OONiO", page->source, page->partition, columns, page->leader_epoch, is_append_time) : NULL;
+    fields = columns
+                 ? Py_BuildValue("OONiO", page->source, page->partition, columns, page->leader_epoch, is_append_time)
+                 : NULL;
     return append_new(page->parts, new_named(page->fetched_type, fields));
 }
 
 static bool add_record(Page *page, Decoder *decoder, int64_t offset)
 {
     int append_time_bit = decoder->attributes & LOG_APPEND_TIME_BIT;
-    bool is_valid = (decoder->leader_epoch == page->leader_epoch && append_time_bit == page->append_time_bit) || end_part(page);
+    bool is_valid =
+        (decoder->leader_epoch == page->leader_epoch && append_time_bit == page->append_time_bit) || end_part(page);
     page->leader_epoch = decoder->leader_epoch, page->append_time_bit = append_time_bit;
     for (int index = 0; is_valid && index < COLUMNS && !page->columns[index]; index++)
         is_valid = (page->columns[index] = PyList_New(0)) != NULL;
@@ -102,8 +111,9 @@ static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_ssize_t size;
     long long start, page_bytes, bytes = 0, entries = 0;
     double max_bytes, max_entries; /* a budget may exceed 63 bits */
-    if (!PyArg_ParseTuple(arguments, "OOOOIy#LOOLdd", &page.fetched_type, &page.columns_type, &decoder.get_decompress, &reader.journal,
-                          &reader.log_id, &locations, &size, &start, &page.source, &page.partition, &page_bytes, &max_bytes, &max_entries))
+    if (!PyArg_ParseTuple(arguments, "OOOOIy#LOOLdd", &page.fetched_type, &page.columns_type, &decoder.get_decompress,
+                          &reader.journal, &reader.log_id, &locations, &size, &start, &page.source, &page.partition,
+                          &page_bytes, &max_bytes, &max_entries))
         return NULL;
     PyObject *batch = NULL;
     bool is_valid = (page.parts = PyList_New(0)) != NULL;

@@ -5,7 +5,8 @@ enum { LOCK, ENTER, LEAVE, TAKE, RECORD_HOLDER, RELEASE };
 
 #define PART(index) PyTuple_GetItem(parts, index)
 
-/* It declines if a thread of this process holds the lock. Python waits for another process, unless `timeout` is None. */
+/* It declines if a thread of this process holds the lock. Python waits for another process, unless `timeout` is None.
+ */
 bool acquire(Commit *commit, PyObject *parts, PyObject *timeout)
 {
     if (parts == Py_None || own(commit, CALL(PART(ENTER), Py_False)) != Py_True)

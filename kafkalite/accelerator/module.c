@@ -13,15 +13,13 @@ PyObject *decline(enum Counter counter)
     return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }
 
-bool has_arguments(Py_ssize_t count, Py_ssize_t expected)
-{
-    return count == expected || PyErr_BadArgument();
-}
+bool has_arguments(Py_ssize_t count, Py_ssize_t expected) { return count == expected || PyErr_BadArgument(); }
 
 bool xxh3(const uint8_t *data, size_t size, uint64_t seed, uint64_t *digest)
 {
     /* A short copy is cheaper than a view. */
-    PyObject *input = size < 2048 ? BYTES(data, size) : PyMemoryView_FromMemory((char *)data, (Py_ssize_t)size, PyBUF_READ);
+    PyObject *input =
+        size < 2048 ? BYTES(data, size) : PyMemoryView_FromMemory((char *)data, (Py_ssize_t)size, PyBUF_READ);
     PyObject *number = input && seed ? PyLong_FromUnsignedLongLong(seed) : NULL;
     PyObject *result = input && (number || !seed) ? CALL(xxh3_function, input, number) : NULL;
     *digest = result ? PyLong_AsUnsignedLongLongMask(result) : 0;
@@ -45,16 +43,18 @@ bool chain_of(const uint8_t *head, const uint8_t *prefix, uint64_t digest, uint6
 static PyObject *counts(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(none))
 {
 #define PAIR(counter) accepted[counter], declined[counter]
-    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}", "checks", PAIR(CHECKS), "lookups", PAIR(LOOKUPS), "runs", PAIR(RUNS),
-                         "commits", PAIR(COMMITS), "records", PAIR(RECORDS), "flushes", PAIR(FLUSHES));
+    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}", "checks", PAIR(CHECKS), "lookups", PAIR(LOOKUPS), "runs",
+                         PAIR(RUNS), "commits", PAIR(COMMITS), "records", PAIR(RECORDS), "flushes", PAIR(FLUSHES));
 }
 
 static PyMethodDef functions[] = {{"counts", counts, METH_NOARGS, "See _c.pyi."}, {0}};
-static struct PyModuleDef definition = {.m_base = PyModuleDef_HEAD_INIT, .m_name = "_c", .m_size = -1, .m_methods = functions};
+static struct PyModuleDef definition = {
+    .m_base = PyModuleDef_HEAD_INIT, .m_name = "_c", .m_size = -1, .m_methods = functions};
 
 static PyObject *imported(const char *module_name, const char *name)
 {
-    PyObject *module = PyImport_ImportModule(module_name), *object = module ? PyObject_GetAttrString(module, name) : NULL;
+    PyObject *module = PyImport_ImportModule(module_name),
+             *object = module ? PyObject_GetAttrString(module, name) : NULL;
     Py_XDECREF(module);
     return object;
 }
@@ -66,7 +66,9 @@ PyMODINIT_FUNC PyInit__c(void)
     if (!(xxh3_function = imported("xxhash", "xxh3_64_intdigest")) || !(lmdb_error = imported("lmdb", "Error")))
         return NULL;
     PyObject *module = PyModule_Create(&definition);
-    PyMethodDef *files[] = {kafka_v2_functions, operation_functions, record_functions, flush_functions, positions_functions, linux_functions, decoder_functions, frame_reader_functions, index_reader_functions, key_reader_functions};
+    PyMethodDef *files[] = {kafka_v2_functions,     operation_functions, record_functions,  flush_functions,
+                            positions_functions,    linux_functions,     decoder_functions, frame_reader_functions,
+                            index_reader_functions, key_reader_functions};
     for (size_t index = 0; module && index < sizeof files / sizeof *files; index++)
         if (PyModule_AddFunctions(module, files[index]) < 0)
             Py_CLEAR(module);

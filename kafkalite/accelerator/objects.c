@@ -53,6 +53,7 @@ bool to_integer(PyObject *object, int64_t *number)
 bool to_slice(PyObject *object, Slice *slice)
 {
     bool is_bytes = object && PyBytes_Check(object);
-    *slice = (Slice){is_bytes ? (uint8_t *)PyBytes_AsString(object) : NULL, is_bytes ? (size_t)PyBytes_Size(object) : 0};
+    *slice =
+        (Slice){is_bytes ? (uint8_t *)PyBytes_AsString(object) : NULL, is_bytes ? (size_t)PyBytes_Size(object) : 0};
     return is_bytes || object == Py_None;
 }

@@ -25,8 +25,9 @@ static PyObject *add_append(Commit *commit, PyObject *append, bool is_last, int6
     Py_ssize_t size;
     Batch batch;
     if (!PyArg_UnpackTuple(append, "append", 6, 6, &log, &sealed, &topic, &expected_end, &schedule_ids, &prepared) ||
-        !PyArg_ParseTuple(sealed, "BIy#OKiiLLii", &batch.magic, &batch.checksum, &batch.fields, &size, &payload, &batch.digest,
-                          &batch.count, &batch.last_delta, &batch.max_timestamp, &batch.producer_id, &batch.producer_epoch, &batch.sequence))
+        !PyArg_ParseTuple(sealed, "BIy#OKiiLLii", &batch.magic, &batch.checksum, &batch.fields, &size, &payload,
+                          &batch.digest, &batch.count, &batch.last_delta, &batch.max_timestamp, &batch.producer_id,
+                          &batch.producer_epoch, &batch.sequence))
         return NULL;
     if (size != BATCH_FIELDS || batch.fields[1] & TRANSACTION_BITS || batch.count < 1 ||
         batch.last_delta != batch.count - 1 || PyObject_IsTrue(schedule_ids))
@@ -34,16 +35,19 @@ static PyObject *add_append(Commit *commit, PyObject *append, bool is_last, int6
     if ((size = PyObject_Size(payload)) < 0 || size > MAX_FRAME_BYTES - PyByteArray_Size(commit->frames) ||
         !to_slice(own(commit, PyBytes_FromObject(payload)), &batch.payload))
         return NULL;
-    return add_batch(commit, &batch, topic, log, expected_end, is_last, room) ? own(commit, PyLong_FromLongLong(batch.offset)) : NULL;
+    return add_batch(commit, &batch, topic, log, expected_end, is_last, room)
+               ? own(commit, PyLong_FromLongLong(batch.offset))
+               : NULL;
 }
 
 static bool add_operation(Commit *commit, PyObject *operation)
 {
     PyObject *expectations, *appends, *offsets;
     int64_t room;
-    if (attribute(commit, operation, names.decide) != Py_None || !(appends = tuple_attribute(commit, operation, names.appends)) ||
-        !(expectations = tuple_attribute(commit, operation, names.expectations)) || !(offsets = own(commit, PyList_New(0))) ||
-        !begin_operation(commit, &room))
+    if (attribute(commit, operation, names.decide) != Py_None ||
+        !(appends = tuple_attribute(commit, operation, names.appends)) ||
+        !(expectations = tuple_attribute(commit, operation, names.expectations)) ||
+        !(offsets = own(commit, PyList_New(0))) || !begin_operation(commit, &room))
         return false;
     int kept = commit->owned_count;
     for (Py_ssize_t index = 0; index < PyTuple_Size(expectations); index++, release(commit, kept))
@@ -66,8 +70,10 @@ static PyObject *append(PyObject *Py_UNUSED(module), PyObject *const *arguments,
         return NULL;
     Commit commit = {.committer = arguments[0]};
     PyObject *operations = own(&commit, PySequence_Tuple(arguments[1]));
-    bool is_accepted = operations && PyTuple_Size(operations) && (commit.fixed = attribute(&commit, commit.committer, names.fixed)) && begin_commit(&commit);
-    for (int index = 0, kept = commit.owned_count; is_accepted && index < PyTuple_Size(operations); index++, release(&commit, kept))
+    bool is_accepted = operations && PyTuple_Size(operations) &&
+                       (commit.fixed = attribute(&commit, commit.committer, names.fixed)) && begin_commit(&commit);
+    for (int index = 0, kept = commit.owned_count; is_accepted && index < PyTuple_Size(operations);
+         index++, release(&commit, kept))
         is_accepted = add_operation(&commit, PyTuple_GetItem(operations, index));
     if (!is_accepted || !end_commit(&commit, operations))
         abort_commit(&commit);

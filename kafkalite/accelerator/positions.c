@@ -55,7 +55,8 @@ static PyObject *visible_positions(PyObject *Py_UNUSED(module), PyObject *const 
     Slice stored;
     if (!has_arguments(count, 2))
         return NULL;
-    return to_slice(arguments[0], &stored) && visible_row(stored, arguments[1], row) ? BYTES(row, POSITIONS_SIZE) : Py_NewRef(Py_None);
+    return to_slice(arguments[0], &stored) && visible_row(stored, arguments[1], row) ? BYTES(row, POSITIONS_SIZE)
+                                                                                     : Py_NewRef(Py_None);
 }
 
 PyMethodDef positions_functions[] = {FASTCALL(visible_positions), {0}};

@@ -7,7 +7,9 @@
 enum { OFFSETS, TIMESTAMPS, KEYS, VALUES, HEADERS, COLUMNS }; /* the fields of native.Columns */
 
 /* Where a record of a key is. find_key() returns an array of these for read_key(). */
-typedef struct { int64_t offset, last_offset, position, length; } Location;
+typedef struct {
+    int64_t offset, last_offset, position, length;
+} Location;
 
 static inline bool slice_of(PyObject *bytes, Slice *slice)
 {
@@ -34,7 +36,7 @@ typedef struct {
     int64_t count, taken, headers, size; /* of the open batch; the size is that of its payload, uncompressed */
     int64_t added_bytes;                 /* limits.record_size of all records that were taken */
     int leader_epoch, attributes;
-    Slice columns[COLUMNS];              /* each begins with the item of the next record */
+    Slice columns[COLUMNS]; /* each begins with the item of the next record */
 } Decoder;
 
 bool open_batch(Decoder *decoder, Slice batch, size_t max_bytes);

@@ -85,7 +85,8 @@ static uint32_t murmur2(const uint8_t *key, size_t size)
 
 /* The arguments of append_record(), and what it derives from them. */
 typedef struct {
-    PyObject *engine, *metadata_type, *encoder, *value, *key, *partition, *headers, *timestamp, *expected_end, *expected_key, *timeout;
+    PyObject *engine, *metadata_type, *encoder, *value, *key, *partition, *headers, *timestamp, *expected_end,
+        *expected_key, *timeout;
     PyObject *topic, *log;
     bool takes_turn;
     uint8_t fields[BATCH_FIELDS];
@@ -107,7 +108,8 @@ static bool choose_partition(Commit *commit, Record *record)
     } else if (count < 1 || (count > 1 && record->expected_end != Py_None)) {
         return false;
     } else if (count > 1 && record->key != Py_None) {
-        number = (murmur2((uint8_t *)PyBytes_AsString(record->key), (size_t)PyBytes_Size(record->key)) & INT32_MAX) % count;
+        number =
+            (murmur2((uint8_t *)PyBytes_AsString(record->key), (size_t)PyBytes_Size(record->key)) & INT32_MAX) % count;
     } else if ((record->takes_turn = count > 1)) {
         if (!to_integer(attribute(commit, record->encoder, names._keyless_partition), &number))
             return false;
@@ -126,7 +128,8 @@ static bool seal(Commit *commit, Record *record, Payload *payload)
     if (!plan || !PyArg_UnpackTuple(plan, "plan", 4, 4, &settings, &limit, &flags, &codec) || PyObject_IsTrue(codec))
         return false;
     record->topic = attribute(commit, record->encoder, names.state);
-    if (attribute(commit, record->topic, names.settings) != settings || !to_integer(limit, &max_bytes) || !to_integer(flags, &attributes))
+    if (attribute(commit, record->topic, names.settings) != settings || !to_integer(limit, &max_bytes) ||
+        !to_integer(flags, &attributes))
         return false;
     if (record->key == Py_None && attribute(commit, record->topic, names.is_compacted) != Py_False)
         return false;
@@ -134,7 +137,8 @@ static bool seal(Commit *commit, Record *record, Payload *payload)
         !(record->key == Py_None || ARRAY(payload, 1)) || !pack_bytes(payload, record->key) || !NIL(payload) ||
         !pack_headers(commit, payload, record->headers) || !NIL(payload) || (int64_t)payload->size > max_bytes)
         return false;
-    if (!choose_partition(commit, record) || (record->timestamp != Py_None && !is_at_least(record->timestamp, 0, &timestamp)))
+    if (!choose_partition(commit, record) ||
+        (record->timestamp != Py_None && !is_at_least(record->timestamp, 0, &timestamp)))
         return false;
     if (record->timestamp == Py_None || attributes) {
         if (!to_integer(call(commit, FIXED(CLOCK), names.wall_ns), &timestamp) || timestamp < 0)
@@ -148,8 +152,14 @@ static bool seal(Commit *commit, Record *record, Payload *payload)
     memset(fields + 22, 0xFF, 14); /* no producer */
     if (!xxh3(fields, BATCH_FIELDS, 0, &digest) || !xxh3(payload->data, payload->used, digest, &digest))
         return false;
-    record->batch = (Batch){.magic = MAGIC_NATIVE, .checksum = (uint32_t)digest, .fields = fields, .digest = digest, .count = 1,
-                            .payload = {payload->data, payload->used}, .max_timestamp = timestamp, .producer_id = -1};
+    record->batch = (Batch){.magic = MAGIC_NATIVE,
+                            .checksum = (uint32_t)digest,
+                            .fields = fields,
+                            .digest = digest,
+                            .count = 1,
+                            .payload = {payload->data, payload->used},
+                            .max_timestamp = timestamp,
+                            .producer_id = -1};
     return true;
 }
 
@@ -159,10 +169,12 @@ static bool append_locked(Commit *commit, Record *record)
     int64_t room, expected;
     if (!begin_commit(commit) || !begin_operation(commit, &room))
         return false;
-    if (record->expected_key != Py_None && !(record->key != Py_None && is_at_least(record->expected_key, -1, &expected) &&
-                                             is_met(commit, record->topic, record->log, record->key, expected)))
+    if (record->expected_key != Py_None &&
+        !(record->key != Py_None && is_at_least(record->expected_key, -1, &expected) &&
+          is_met(commit, record->topic, record->log, record->key, expected)))
         return false;
-    return add_batch(commit, &record->batch, record->topic, record->log, record->expected_end, true, &room) && end_commit(commit, NULL);
+    return add_batch(commit, &record->batch, record->topic, record->log, record->expected_end, true, &room) &&
+           end_commit(commit, NULL);
 }
 
 /* The checks of Engine.commit_all and Committer.submit. With a timeout of None, the call must not have to wait. */
@@ -170,20 +182,25 @@ static bool is_quiet(Commit *commit, Record *record)
 {
     PyObject *committer = commit->committer;
     return !PyObject_IsTrue(FIXED(QUEUE)) && attribute(commit, committer, names._stopped_reader) == Py_None &&
-           own(commit, PyObject_CallNoArgs(FIXED(IS_FLUSHING))) == Py_False && own(commit, PyObject_CallNoArgs(FIXED(IS_READING))) == Py_False &&
+           own(commit, PyObject_CallNoArgs(FIXED(IS_FLUSHING))) == Py_False &&
+           own(commit, PyObject_CallNoArgs(FIXED(IS_READING))) == Py_False &&
            (record->timeout != Py_None || attribute(commit, committer, names.publishes_at_once) == Py_True);
 }
 
 /* Engine._finish, and the RecordMetadata. */
 static PyObject *finish(Commit *commit, Record *record)
 {
-    PyObject *end = own(commit, PyLong_FromUnsignedLongLong(FIELD(commit->positions, AT_TAIL))), *logs, *name, *offset, *timestamp;
-    if (PyErr_Occurred() || (record->takes_turn && !set(record->encoder, names._keyless_partition, record->partition)) ||
-        !(logs = own(commit, PyTuple_Pack(1, record->log))) || !own(commit, CALL_METHOD(record->engine, names._finish, end, logs, record->timeout))) {
+    PyObject *end = own(commit, PyLong_FromUnsignedLongLong(FIELD(commit->positions, AT_TAIL))), *logs, *name, *offset,
+             *timestamp;
+    if (PyErr_Occurred() ||
+        (record->takes_turn && !set(record->encoder, names._keyless_partition, record->partition)) ||
+        !(logs = own(commit, PyTuple_Pack(1, record->log))) ||
+        !own(commit, CALL_METHOD(record->engine, names._finish, end, logs, record->timeout))) {
         call_finally(record->engine, names._publish_later, end);
         return NULL;
     }
-    if (!(name = attribute(commit, record->topic, names.name)) || !(offset = own(commit, PyLong_FromLongLong(record->batch.offset))) ||
+    if (!(name = attribute(commit, record->topic, names.name)) ||
+        !(offset = own(commit, PyLong_FromLongLong(record->batch.offset))) ||
         !(timestamp = own(commit, PyLong_FromLongLong(record->batch.max_timestamp))))
         return NULL;
     return new_named(record->metadata_type, PyTuple_Pack(4, name, record->partition, offset, timestamp));
@@ -201,8 +218,9 @@ static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *giv
     Payload payload;
     payload.used = payload.size = 0;
     if (attribute(commit, record.engine, names._is_ready) == Py_True &&
-        (commit->fixed = attribute(commit, commit->committer = attribute(commit, record.engine, names.committer), names.fixed)) &&
-        is_quiet(commit, &record) && seal(commit, &record, &payload) && acquire(commit, FIXED(WRITE_LOCK), record.timeout)) {
+        (commit->committer = attribute(commit, record.engine, names.committer)) &&
+        (commit->fixed = attribute(commit, commit->committer, names.fixed)) && is_quiet(commit, &record) &&
+        seal(commit, &record, &payload) && acquire(commit, FIXED(WRITE_LOCK), record.timeout)) {
         if (!append_locked(commit, &record))
             abort_commit(commit);
         unlock(FIXED(WRITE_LOCK));

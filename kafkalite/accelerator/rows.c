@@ -49,7 +49,8 @@ bool log_end(Commit *commit, uint32_t log_id, int64_t *end, int64_t *latest)
     } else {
         if (!log_row(commit, log_id, &row))
             return false;
-        *end = row.size ? (int64_t)load64(row.at + 8) : 0, *latest = row.size ? (int64_t)load64(row.at + 16) : INT64_MIN;
+        *end = row.size ? (int64_t)load64(row.at + 8) : 0,
+        *latest = row.size ? (int64_t)load64(row.at + 16) : INT64_MIN;
     }
     return *end >= 0;
 }
@@ -59,7 +60,8 @@ bool mark_changed(Commit *commit, uint32_t log_id)
 {
     uint8_t key[LOG_KEY];
     Slice row;
-    return get_row(commit, log_key(key, T_CHANGED, log_id), LOG_KEY, &row) && (row.at || put_row(commit, key, LOG_KEY, key, 0));
+    return get_row(commit, log_key(key, T_CHANGED, log_id), LOG_KEY, &row) &&
+           (row.at || put_row(commit, key, LOG_KEY, key, 0));
 }
 
 /* Put the row of a batch that is about to be written at the tail. */
@@ -115,7 +117,8 @@ bool key_offset(Commit *commit, uint32_t log_id, PyObject *key, int64_t *offset)
 {
     uint8_t name[LOG_KEY + MAX_KEY_BYTES];
     Slice bytes, row, log = {0};
-    if (!to_slice(key, &bytes) || !get_entries(commit, log_id, bytes, name, &row) || (row.at && !log_row(commit, log_id, &log)))
+    if (!to_slice(key, &bytes) || !get_entries(commit, log_id, bytes, name, &row) ||
+        (row.at && !log_row(commit, log_id, &log)))
         return false;
     *offset = row.at ? (int64_t)load64(row.at + row.size - 8) : -1;
     if (*offset < 0 || (log.size && (uint64_t)*offset < load64(log.at)))
@@ -126,7 +129,8 @@ bool key_offset(Commit *commit, uint32_t log_id, PyObject *key, int64_t *offset)
 /* key_index.add, for the records that have the key `keys[first]`. It removes them from `keys`. */
 static bool put_key(Commit *commit, const Batch *batch, const Slice *values, Slice *keys, int first)
 {
-    uint8_t name[LOG_KEY + MAX_KEY_BYTES], history[LOG_KEY + 2 + MAX_KEY_BYTES + 8], row[MAX_ROW_BYTES + 8 * MAX_KEYED_RECORDS];
+    uint8_t name[LOG_KEY + MAX_KEY_BYTES], history[LOG_KEY + 2 + MAX_KEY_BYTES + 8],
+        row[MAX_ROW_BYTES + 8 * MAX_KEYED_RECORDS];
     Slice key = keys[first], old;
     if (!get_entries(commit, batch->log_id, key, name, &old) || old.size > MAX_ROW_BYTES)
         return false;
@@ -145,7 +149,8 @@ static bool put_key(Commit *commit, const Batch *batch, const Slice *values, Sli
     history[LOG_KEY] = 0, history[LOG_KEY + 1] = (uint8_t)key.size;
     memcpy(history + LOG_KEY + 2, key.at, key.size);
     store64(history + LOG_KEY + 2 + key.size, (uint64_t)(last < 0 ? -1 - last : last));
-    return put_row(commit, history, LOG_KEY + 2 + key.size + 8, row, size - 8) && put_row(commit, name, LOG_KEY + key.size, row + size - 8, 8);
+    return put_row(commit, history, LOG_KEY + 2 + key.size + 8, row, size - 8) &&
+           put_row(commit, name, LOG_KEY + key.size, row + size - 8, 8);
 }
 
 /* Read a MessagePack array of `count` binary values or nils from the start of `rest`. */
@@ -164,7 +169,8 @@ bool put_keys(Commit *commit, const Batch *batch)
     Slice rest = batch->payload, values[MAX_KEYED_RECORDS], keys[MAX_KEYED_RECORDS];
     if (batch->magic != MAGIC_NATIVE || batch->fields[1] & CODEC_BITS || batch->count > MAX_KEYED_RECORDS)
         return false;
-    if (!read_tag(&rest, 0x95, 0x95) || !read_column(&rest, batch->count, values) || !read_column(&rest, batch->count, keys))
+    if (!read_tag(&rest, 0x95, 0x95) || !read_column(&rest, batch->count, values) ||
+        !read_column(&rest, batch->count, keys))
         return false;
     for (int index = 0, kept = commit->owned_count; index < batch->count; index++, release(commit, kept))
         if (keys[index].at && !put_key(commit, batch, values, keys, index))

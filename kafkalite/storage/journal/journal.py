@@ -76,7 +76,7 @@ class Journal:
         self._linked = 0, 0
         """The segment that `check_linked` last found in the directory, and the directory's timestamp before that."""
         self.write_count = 0
-        """How many writes this process has attempted."""
+        """How many writes this process has attempted. It is exact on a replica, where the accelerator makes none."""
 
     # Writing
 
