@@ -1,6 +1,6 @@
 # From the root of a checkout: docker build -f examples/deploy/Dockerfile --target server -t kafkalite .
 
-# The full image has a C compiler, for the module that checks records.
+# The full image has a C compiler, for the accelerator.
 FROM python:3.13 AS build
 WORKDIR /src
 COPY pyproject.toml setup.py README.md LICENSE ./
