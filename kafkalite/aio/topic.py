@@ -152,7 +152,7 @@ class Topic(Generic[K, V]):
         engine, encoder = self._sync._handle.engine, self._sync._encoder
         raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
         record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        if engine is not None and delay is deliver_at is None and self._appender.is_idle:
+        if engine is not None and delay is None and deliver_at is None and self._appender.is_idle:
             done = accelerator.c.append_record(engine, RecordMetadata, encoder, record, None)
             if done is not None:
                 await asyncio.sleep(0)  # a loop of appends must not starve other tasks

@@ -226,12 +226,11 @@ class Topic(Generic[K, V]):
         """
         handle, encoder = self._handle, self._encoder
         handle.check_writable()
-        raw = value if type(value) is bytes and encoder.takes_bytes else encoder.serialize_value(value)
-        raw_key = (
-            key if key is None or (type(key) is bytes and encoder.takes_bytes_as_key) else encoder.serialize_key(key)
-        )
+        raw: Any = value if type(value) is bytes and encoder.takes_bytes else encoder.serialize_value(value)
+        is_raw = key is None or (type(key) is bytes and encoder.takes_bytes_as_key)
+        raw_key: Any = key if is_raw else encoder.serialize_key(key)  # type: ignore[arg-type]  # it is not None
         record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
-        if handle.engine is not None and delay is deliver_at is None:
+        if handle.engine is not None and delay is None and deliver_at is None:
             done = accelerator.c.append_record(handle.engine, RecordMetadata, encoder, record, DEFAULT_TIMEOUT)
             if done is not None:
                 return done
@@ -510,7 +509,7 @@ class Topic(Generic[K, V]):
         if self._try_lookup is None or self._handle.is_closed or not (partition is None or type(partition) is int):
             return None
         state, epoch = self._state, self._state.epoch
-        raw_key = key if type(key) is bytes and self.key_serde.is_identity else self._encoder.raw_key(key)
+        raw_key: Any = key if type(key) is bytes and self.key_serde.is_identity else self._encoder.raw_key(key)
         if partition is None:
             partition = self._encoder.partition_of(raw_key) if len(state.log_ids) > 1 else 0
         found = self._try_lookup(state, epoch, partition, raw_key)

@@ -184,7 +184,18 @@ def leaked(path: Path, calls: int) -> int:
     with ManualClock().installed(), kafkalite.connect(path, durability="none") as store:
         topic, engine = store.topic("t", key_index=True, partitions=2), engine_of(store)
         topic.append_many([bytes(900_000)] * 2)  # the first new segment imports modules
-        watched = [None, True, False, value, key, headers, topic.name, topic._state, engine, engine.committer]
+        watched: list[Any] = [
+            None,
+            True,
+            False,
+            value,
+            key,
+            headers,
+            topic.name,
+            topic._state,
+            engine,
+            engine.committer,
+        ]
         watched += [engine.flusher, *engine.committer.fixed, kafkalite.RecordMetadata, *engine.locks.write.parts()]  # type: ignore[misc]
 
         def measure(rounds: int) -> list[int]:
