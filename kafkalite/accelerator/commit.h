@@ -1,7 +1,7 @@
 /* What the files for commits share. Here, false or NULL without an exception means: leave this to Python. */
 #include "accelerator.h"
 
-enum { FIRST_USER_LOG = 16, CACHED_LOGS = 100000, MAX_FRAME_BYTES = 1 << 20, MAX_OWNED = 160 };
+enum { FIRST_USER_LOG = 16, CACHED_LOGS = 100000, MAX_FRAME_BYTES = 1 << 16, MAX_OWNED = 160 };
 
 /* The items of Committer.fixed: objects that are never replaced. Looking them up by name would cost a tenth of a
  * commit. */

@@ -39,6 +39,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.native import SMALL_BYTES
 from kafkalite.storage import append_rules, batch_reads, catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
@@ -286,8 +287,10 @@ class Committer:
 
         An operation leaves the queue only after it is marked done, so an interrupt in between loses none.
         """
-        try:
-            if not (accelerator.is_enabled and operations[0].decide is None and accelerator.c.append(self, operations)):
+        first = operations[0]
+        is_small = first.decide is None and first.appends and len(first.appends[0].batch.payload) <= SMALL_BYTES
+        try:  # C copies payloads, which makes large ones slower
+            if not (accelerator.is_enabled and is_small and accelerator.c.append(self, operations)):
                 self._append_in_python(operations)
             if self._queue:
                 self._dequeue()
