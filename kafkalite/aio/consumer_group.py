@@ -12,9 +12,8 @@ from concurrent.futures import wait
 from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
-from kafkalite.aio.context import Context
+from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import as_step
-from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch

@@ -20,6 +20,10 @@ from kafkalite.system.wakeup import Interest, Sleeper
 
 T = TypeVar("T")
 
+RECORDS_PER_YIELD: Final = 256
+"""The number of records to deliver before yielding to other tasks."""
+RECORDS_PER_LOOKUP: Final = 16
+"""The cost of a look-up, counted in records."""
 TURNS: Final = 3
 """How many loop iterations a lookup waits for another thread's, before a thread waits instead. Only a backup holds the
 index for longer.
@@ -35,6 +39,8 @@ class Context:
         self.is_remote = self.backend.is_remote
         self.threads = threads
         self.is_closed = False
+        self.spent = 0
+        """The records that tasks have read since one of them last yielded."""
         self._engine = None if self.is_remote else local_engine(self.backend, "waiting for records")
         self._reset()
         lifecycle.reset_in_child(self._after_fork)
@@ -69,6 +75,13 @@ class Context:
     def can_read_now(self) -> bool:
         """Return whether a lookup can run in the event loop now."""
         return self._engine is not None and self._engine.can_read_now()
+
+    async def yield_to_loop(self) -> None:
+        """Count a lookup, and let other tasks run now and then: a loop of reads never has to wait."""
+        self.spent += RECORDS_PER_LOOKUP
+        if self.spent >= RECORDS_PER_YIELD:
+            self.spent = 0
+            await asyncio.sleep(0)
 
     async def look_up(self, work: Callable[[], T]) -> T:
         """Run a function that reads the catalog or the index and takes no other lock, without blocking the loop."""

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from kafkalite.aio.context import Context
+from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.steps import CANCELLED
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.following import Follower
@@ -29,10 +29,6 @@ T = TypeVar("T")
 S = TypeVar("S")
 """What records or batches are taken from."""
 
-RECORDS_PER_YIELD: Final = 256
-"""The number of records to deliver before yielding to other tasks."""
-RECORDS_PER_LOOKUP: Final = 16
-"""The cost of a look-up, counted in records."""
 _END: Final = object()
 """The end of an iterator. A future cannot raise StopIteration."""
 _NOTHING_YET: Final = object()
@@ -48,14 +44,13 @@ class _Feed(Generic[S]):
         self._begin = begin
         self._in_thread = in_thread
         self._is_in_use = False
-        self._spent = 0
         self._batches = begin() if context.can_read_now() and not in_thread else None
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """Return the next records or batch, waiting if necessary. Raises `StopAsyncIteration` at the end."""
         with self._one_task():
             self._context.check_open()
-            await self._yield_to_loop()
+            await self._context.yield_to_loop()
             deadline = Deadline(timeout)
             while True:
                 if not self._context.can_read_now():
@@ -68,7 +63,7 @@ class _Feed(Generic[S]):
                 except StopIteration:
                     raise StopAsyncIteration from None
                 except NothingYet as nothing:
-                    self._spent = 0
+                    self._context.spent = 0
                     interest, has_more = nothing.interest, nothing.ready
                 if follower := self._follower():
                     await _until_due(follower, deadline)
@@ -81,15 +76,9 @@ class _Feed(Generic[S]):
         reader = source._reader if isinstance(source, SplittingReader) and not source._parts else source
         return reader if isinstance(reader, Follower) else None
 
-    async def _yield_to_loop(self) -> None:
-        self._spent += RECORDS_PER_LOOKUP
-        if self._spent >= RECORDS_PER_YIELD:
-            self._spent = 0
-            await asyncio.sleep(0)
-
     def spend(self, count: int) -> None:
         """Count delivered records toward the next yield to other tasks."""
-        self._spent += count
+        self._context.spent += count
 
     @contextlib.contextmanager
     def _one_task(self) -> Iterator[None]:

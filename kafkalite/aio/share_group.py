@@ -10,9 +10,8 @@ from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
 from typing import Generic, Literal, Self, TypeVar
 
-from kafkalite.aio.context import Context
+from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import as_step
-from kafkalite.aio.iteration import RECORDS_PER_YIELD
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import share_group as sync
 from kafkalite.errors import ClosedError, noted_on

@@ -5,7 +5,6 @@ append that has to wait for neither a lock nor a flush: switching threads would 
 """
 
 import asyncio
-import itertools
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
@@ -35,8 +34,6 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 
-LOOKUPS_PER_YIELD = 16
-_lookups = itertools.count()
 _try_get = lifecycle.call(sync.Topic._try_get)
 
 
@@ -266,8 +263,7 @@ class Topic(Generic[K, V]):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.check_open()
-        if not next(_lookups) % LOOKUPS_PER_YIELD:  # a loop that polls a key must not starve other tasks
-            await asyncio.sleep(0)
+        await self._context.yield_to_loop()
         if self._context.can_read_now() and (found := _try_get(self._sync, key, partition)):
             return found[0]
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))

@@ -272,3 +272,15 @@ async def test_a_closing_store_wakes_its_followers_at_once(path: Path) -> None:
             await follow
         assert other.check().ok
         other.close()
+
+
+def test_a_loop_of_short_reads_lets_other_tasks_run() -> None:
+    async def main() -> None:
+        async with kafkalite.aio.connect(":memory:") as store:
+            topic = await store.topic("t", key_index=True)
+            other = asyncio.create_task(asyncio.sleep(0))
+            for _ in range(100):
+                assert [record async for record in topic.read(key=b"k")] == []
+            assert other.done()
+
+    asyncio.run(main())
