@@ -20,7 +20,7 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
@@ -28,6 +28,7 @@ from kafkalite import errors
 from kafkalite.api.handle import Handle
 from kafkalite.api.history import KeyReader
 from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Reader, Source
+from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
 from kafkalite.system import background, clock, greenlets, lifecycle
 from kafkalite.system.wakeup import MAX_SLEEP, NO_LOGS, POLL_SLEEP, Wait
@@ -65,7 +66,7 @@ class Scan:
         self._polls = self._backend.is_remote and greenlets.is_active()  # no other greenlet runs while librdkafka waits
         reader = self._backend.reader([source], follow=True, wait=self._check if self._backend.is_remote else None)
         handle.children.add(self)
-        background.BackgroundThread("kafkalite-scan").after(0, lambda: self._run(reader))
+        background.BackgroundThread("kafkalite-scan", lingers=False).after(0, lambda: self._run(reader))
 
     def _run(self, reader: Reader) -> None:
         while not self.is_closed:
@@ -92,9 +93,10 @@ class Scan:
             self._refresh = clock.Deadline(REFRESH_SECONDS)
 
     def _dispatch(self, fetched: Fetched) -> None:
-        offsets, _, keys, values, _ = fetched.columns
+        offsets, _, keys, values, headers = fetched.columns
         if self._backend.is_remote and not self._topic.settings["key_index"]:
-            total = sum(map(len, filter(None, values)), self.recent[-1][0] if self.recent else 0)
+            sizes = map(record_size, keys, values, headers, repeat(DECODED_HEADER_BYTES))
+            total = sum(sizes, self.recent[-1][0] if self.recent else 0)
             self.recent.append((total, fetched))
             while total - self.recent[0][0] > RECENT_BYTES:
                 self.recent.popleft()
@@ -141,6 +143,8 @@ class Follower:
         self._backend, self._key, self._forks = handle.backend, source.only_key or b"", lifecycle.forks
         self._offsets = {one.partition: history.page.end if history else one.start for one in source.ranges}
         """By partition, the end of what was read or is due."""
+        self._first_ends: dict[int, int] = {}
+        """Where each partition ended at first. `Scan.recent` may have earlier records that were erased by then."""
         self._due: dict[int, int] = {}
         """By partition, the start of what is due."""
         self._ranges: list[tuple[int, int, int]] = []
@@ -159,8 +163,11 @@ class Follower:
             own.add(self._route(self._key))
         scan = _scans.get(name := (self._forks, self._handle, topic))
         is_whole = scan is not None and not scan.is_closed and not own <= scan.positions.keys()
+        reached = {one: scan.positions.get(one, 0) for one in own} if scan else {}
         bounds = self._backend.topics.stable_bounds(topic, range(count) if is_whole else list(own))
         with _locks[self._forks]:
+            if scan and any(reached.get(one, 0) > end for one, (_, end) in bounds.items()):
+                scan.has_failed = True  # the log is shorter now, as after a restore
             if (scan := _scans.get(name)) and not scan.has_failed and not own <= scan.positions.keys():
                 scan.close()
             if scan is None or scan.is_closed or scan.has_failed:
@@ -169,6 +176,7 @@ class Follower:
                 (first, end), position = bounds[partition], scan.positions[partition]
                 start = scanned.get(partition, 0) if partition in self._offsets else first
                 self._offsets.setdefault(partition, first)
+                self._first_ends.setdefault(partition, end)
                 # A scan before the log start may only have passed transaction markers. Otherwise it will fail.
                 self.add_due(partition, start, position if position < first else max(position, end))
             (peers := scan.followers.setdefault(self._key, WeakSet())).add(self)
@@ -228,7 +236,8 @@ class Follower:
         records, recent = [], self._scan.recent.copy()
         for partition, start, end in self._ranges:
             found = [one for _, one in recent if one.partition == partition and one.columns.offsets[-1] >= start]
-            if not found or found[0].columns.offsets[0] > start or found[-1].columns.offsets[-1] + 1 < end:
+            has_start = found and start >= max(found[0].columns.offsets[0], self._first_ends[partition])
+            if not has_start or found[-1].columns.offsets[-1] + 1 < end:
                 source = self.source._replace(ranges=[Range(*one) for one in self._ranges], grows=False)
                 return self._backend.reader([source], follow=False, wait=None)
             for one in found:
@@ -245,3 +254,5 @@ class Follower:
         is_main = threading.get_ident() == lifecycle.main.ident  # on Windows, Ctrl-C does not interrupt the wait
         if not ready():
             asleep.acquire(timeout=min(deadline.left(), MAX_SLEEP if is_main else background.MAX_WAIT_SECONDS))
+        if self._handle.is_closed and threading.current_thread().daemon:
+            clock.sleep(MAX_SLEEP)  # the process may be exiting, and Python aborts if a daemon thread prints then

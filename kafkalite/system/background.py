@@ -67,8 +67,8 @@ def get_within(queue: "SimpleQueue[T]", seconds: float | None) -> T:
 class BackgroundThread:
     """Runs tasks in the order in which they are due."""
 
-    def __init__(self, name: str = "kafkalite-background") -> None:
-        self._name = name
+    def __init__(self, name: str = "kafkalite-background", *, lingers: bool = True) -> None:
+        self._name, self._lingers = name, lingers
         self._submitted: SimpleQueue[_Task] = SimpleQueue()
         self._numbers = itertools.count()
         self._thread: threading.Thread | greenlets.GreenletWorker | greenlets.NativeThread | None = None
@@ -134,7 +134,7 @@ class BackgroundThread:
     def _wait_for_task(self, tasks: list[_Task], worker: greenlets.GreenletWorker | None) -> bool:
         """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
         while True:
-            remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS
+            remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS * self._lingers
             try:
                 heapq.heappush(tasks, self._next(min(remaining, MAX_WAIT_SECONDS), worker))
             except Empty:

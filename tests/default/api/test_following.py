@@ -11,6 +11,7 @@ import pytest
 from kafkalite import Store
 from kafkalite.api.following import Scan
 from kafkalite.errors import ClosedError, CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.system import background
 from tests.default.storage.kit import LOG, flip, frames_of
 from tests.kit.following import follow, sleepers, until_scanned
 from tests.kit.manual_clock import until
@@ -102,3 +103,13 @@ def test_closing_a_handle_wakes_only_its_followers(store: Store, open_store: Cal
         assert isinstance(closed.exception(), ClosedError)
         store.topic("t").append(b"", key=b"a")
         assert kept.result().offset == 0
+
+
+def test_a_scans_thread_ends_with_it(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    topic, before = store.topic("t"), set(threading.enumerate())
+    monkeypatch.setattr(background, "IDLE_SECONDS", 90)
+    records = follow(topic, b"a")
+    (thread,) = (one for one in set(threading.enumerate()) - before if one.name == "kafkalite-scan")
+    del records
+    topic.append(b"")
+    until(lambda: not thread.is_alive())

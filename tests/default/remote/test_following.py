@@ -2,13 +2,15 @@
 
 import asyncio
 import threading
+from pathlib import Path
 
 import confluent_kafka
 import pytest
 
 import kafkalite
 from kafkalite import Server, Store
-from tests.kit.following import follow, sleepers
+from kafkalite.api import following
+from tests.kit.following import follow, scans, sleepers
 from tests.kit.manual_clock import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -65,3 +67,46 @@ def test_waiting_tasks_have_no_threads_and_can_be_canceled(server: Server, key_i
                 assert (await anext(followers[key]) if task.cancelled() else task.result()).value == key
 
     asyncio.run(run())
+
+
+def test_a_new_follower_does_not_join_a_scan_beyond_the_logs_end(
+    served: Store, server: Server, cluster: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served.topic("t", key_index=True)
+    served.backup(tmp_path / "backup.klite")
+    served.topic("t").append_many([b""] * 5, keys=[b"b"] * 5)
+    with monkeypatch.context() as patch:
+        patch.setattr(following.Scan, "_run", lambda *_: started.set())  # it does not notice the restore
+        started = threading.Event()
+        _earlier = follow(topic := cluster.topic("t"), b"z")
+        assert started.wait(60)
+    port = int(server.bootstrap.rpartition(":")[2])
+    server.close()
+    with kafkalite.connect(tmp_path / "backup.klite") as restored, kafkalite.serve(restored, port=port):
+        records = follow(topic, b"a")
+        for offset in range(2):
+            restored.topic("t").append(b"", key=b"a")
+            assert next(records).offset == offset
+
+
+def test_a_new_follower_gets_no_erased_record_from_the_scan(
+    served: Store, cluster: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(following, "MAX_SLEEP", 30)
+    topic = cluster.topic("t", cleanup_policy="compact")
+    other = follow(topic, b"b")
+    topic.append_many([b"erased", b"new", b""], keys=[b"a", b"a", b"b"])
+    next(other)
+    served.compact(purge=True)
+    assert next(follow(topic, b"a")).value == b"new"
+
+
+def test_the_size_of_a_scans_recent_batches_includes_keys_and_headers(
+    cluster: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(following, "RECENT_BYTES", 1500)
+    records = follow(topic := cluster.topic("t"), bytes(1000))
+    for _ in range(3):
+        topic.append(b"", key=bytes(1000), headers={"h": bytes(1000)})
+        next(records)
+    assert max(len(scan.recent) for scan in scans()) <= 1

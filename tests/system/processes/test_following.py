@@ -1,6 +1,8 @@
 """Followers of a key, with forks and signals."""
 
 import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -49,3 +51,24 @@ def test_a_signal_ends_the_wait(open_store: Callable[..., Store], path: Path) ->
             next(records)
 
     results([Forked(child)])
+
+
+DAEMONS = """
+import atexit, threading, time
+atexit.register(time.sleep, 0.2)  # after the store is closed
+import kafkalite
+kafkalite.api.following.MAX_SLEEP = 60
+store = kafkalite.connect(":memory:")
+for key in range(20):
+    threading.Thread(target=list, args=[store.topic("t", key=int).read(key=key, until=None)], daemon=True).start()
+from tests.kit.following import sleepers
+while sleepers() < 20:
+    time.sleep(0.01)
+"""
+
+
+@pytest.mark.parametrize("last_line", ["", "store.close()"])
+def test_a_process_exits_quietly_while_daemon_threads_follow(last_line: str) -> None:
+    command = [sys.executable, "-c", DAEMONS + last_line]
+    done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
