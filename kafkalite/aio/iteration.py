@@ -22,6 +22,7 @@ from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet
+from kafkalite.system.wakeup import MAX_SLEEP
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -143,8 +144,12 @@ async def _until_due(follower: Follower, deadline: Deadline) -> bool:
     follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), (woken := asyncio.Event()).set)]
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline.timeout()):
-            return not follower.is_idle() or await woken.wait()
-    return False
+            if not follower.is_idle():
+                return True
+            await woken.wait()
+    if follower.may_be_exiting():
+        await asyncio.sleep(MAX_SLEEP)
+    return woken.is_set()
 
 
 def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:

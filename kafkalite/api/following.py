@@ -254,5 +254,9 @@ class Follower:
         is_main = threading.get_ident() == lifecycle.main.ident  # on Windows, Ctrl-C does not interrupt the wait
         if not ready():
             asleep.acquire(timeout=min(deadline.left(), MAX_SLEEP if is_main else background.MAX_WAIT_SECONDS))
-        if self._handle.is_closed and threading.current_thread().daemon:
-            clock.sleep(MAX_SLEEP)  # the process may be exiting, and Python aborts if a daemon thread prints then
+        if self.may_be_exiting():
+            clock.sleep(MAX_SLEEP)
+
+    def may_be_exiting(self) -> bool:
+        """If so, pause before raising `ClosedError`: Python may abort if a daemon thread prints while it exits."""
+        return self._handle.is_closed and threading.current_thread().daemon

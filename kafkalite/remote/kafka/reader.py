@@ -226,6 +226,8 @@ class KafkaReader:
             self._failure = corrupt
             raise
         for error in filter(None, errors):  # last, so that no record is lost
+            if isinstance(error, OffsetOutOfRangeError) and not self._follow:  # its end will never come
+                self._failure = error
             raise error
 
     def _starts(self) -> list[TopicPartition]:

@@ -110,3 +110,13 @@ def test_the_size_of_a_scans_recent_batches_includes_keys_and_headers(
         topic.append(b"", key=bytes(1000), headers={"h": bytes(1000)})
         next(records)
     assert max(len(scan.recent) for scan in scans()) <= 1
+
+
+def test_a_bounded_read_that_retention_has_overtaken_keeps_raising(cluster: Store) -> None:
+    topic = cluster.topic("t")
+    topic.append_many([b""] * 2, keys=[b"a"] * 2)
+    readers = follow(topic, b"a", start=0), topic.read(start=0)
+    topic.delete_records({0: 1})
+    for records in readers * 2:
+        with pytest.raises(kafkalite.errors.OffsetOutOfRangeError):
+            next(records)

@@ -54,15 +54,19 @@ def test_a_signal_ends_the_wait(open_store: Callable[..., Store], path: Path) ->
 
 
 DAEMONS = """
-import atexit, threading, time
+import asyncio, atexit, threading, time
 atexit.register(time.sleep, 0.2)  # after the store is closed
-import kafkalite
-kafkalite.api.following.MAX_SLEEP = 60
+import kafkalite.aio.iteration
+kafkalite.api.following.MAX_SLEEP = kafkalite.aio.iteration.MAX_SLEEP = 60
 store = kafkalite.connect(":memory:")
 for key in range(20):
     threading.Thread(target=list, args=[store.topic("t", key=int).read(key=key, until=None)], daemon=True).start()
+async def follow():
+    async with kafkalite.aio.connect(":memory:") as other:
+        await anext((await other.topic("t")).read(key=b"k", until=None))
+threading.Thread(target=asyncio.run, args=[follow()], daemon=True).start()
 from tests.kit.following import sleepers
-while sleepers() < 20:
+while sleepers() < 21:
     time.sleep(0.01)
 """
 

@@ -98,7 +98,7 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
             *(producer.flush, transaction.commit, topic.end_offsets, store.topics, group.commit, group.poll),
         ]
         handle(lambda: found.extend(map(outcome, calls)))
-        interrupt_in("commit_all")
+        interrupt_in("commit_all", "_finish")  # the accelerator calls only the latter
         assert topic.append(b"interrupted").offset == 1
         assert found == [InterruptedCallError] * len(calls)
     assert values(target) == [b"before", b"interrupted"]
