@@ -63,16 +63,25 @@ def test_processes_with_and_without_c_share_a_store_under_kills(
 
 
 def commit_under_interrupts(path: str) -> None:
-    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    is_armed = False
+
+    def interrupt(*_: object) -> None:
+        nonlocal is_armed
+        if is_armed:  # a signal that another thread receives may arrive after the timer was stopped
+            is_armed = False
+            raise KeyboardInterrupt
+
+    signal.signal(signal.SIGALRM, interrupt)
     with kafkalite.connect(path, durability="none") as store:
         store.topic("t", merge_batches=False)
         engine, interrupts, count = engine_of(store), 0, 0
         while interrupts < 500:
             operation = kit.append(b"%d" % count, base_timestamp=int(time.time() * 1000))
             try:
+                is_armed = True
                 signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-6, 1e-4))
                 engine.commit(operation)
-                signal.setitimer(signal.ITIMER_REAL, 0)
+                is_armed = False
             except KeyboardInterrupt:
                 interrupts += operation.is_done
                 engine.commit(operation)
