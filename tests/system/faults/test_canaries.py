@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from kafkalite import accelerator
 from kafkalite.backend import Commit
 from kafkalite.common.operation import Operation
 from kafkalite.errors import KafkaliteError
@@ -23,7 +24,6 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
-from kafkalite.system.shared_page import SharedPage
 from tests.kit.faults import crash, failing, failing_flush, short
 from tests.kit.ledger import LEDGER
 from tests.system.faults import test_errors, test_recovery_faults, test_steps
@@ -71,7 +71,13 @@ def publish_before_the_flush(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def forget_that_a_flush_began(monkeypatch: pytest.MonkeyPatch) -> None:
     """Note neither that one begins nor that it failed."""
-    monkeypatch.setattr(SharedPage, "set_flush_due", lambda self, due_ns: None)
+    sound = Flusher._flush
+
+    def unmarked(self: Flusher, start: int, end: int, deadline: Deadline, again: bool) -> None:
+        self._page.set_flush_due(0)
+        sound(self, start, end, deadline, again)
+
+    monkeypatch.setattr(Flusher, "_flush", unmarked)
     monkeypatch.setattr(flush, "_failed", lambda now, how: now)
 
 
@@ -119,6 +125,7 @@ def acknowledge_first(monkeypatch: pytest.MonkeyPatch) -> None:
         background.after(0, lambda: sound(self, [Commit(commit.appends) for commit in commits], timeout))
 
     monkeypatch.setattr(LocalWriter, "commit_all", later)
+    monkeypatch.setattr(accelerator, "is_enabled", False)  # it does not call the writer
 
 
 def end_no_segment(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,6 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import background, disk
 from kafkalite.system.clock import Deadline
 from kafkalite.system.lifecycle import closed_at_exit
-from kafkalite.system.shared_page import SharedPage
 from tests.kit.imitation import imitation
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Change, Disk, Image, Machine, scratch, torn
@@ -328,18 +327,15 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
     """A leader that raises `durable` to where the tail is when the flush is over: records are lost, or a later frame
     bears witness to bytes that never were on the disk.
     """
-    leaders: list[Flusher] = []
-    flush, note = Flusher._flush, SharedPage.set_flushed
+    advance = Flusher._advance
 
-    def seen(self: Flusher, start: int, end: int, deadline: Deadline, again: bool) -> None:
-        leaders.append(self)
-        flush(self, start, end, deadline, again=again)
+    def rash(self: Flusher, end: int, deadline: Deadline) -> float | None:
+        before, pause = self._page.flush_count[0], advance(self, end, deadline)
+        if self._page.flush_count[0] != before:
+            self._page.set_flushed(self._index.positions().tail, 0)
+        return pause
 
-    def rash(self: SharedPage, end: int, took_us: int) -> None:
-        note(self, leaders[-1]._index.positions().tail, took_us)
-
-    monkeypatch.setattr(Flusher, "_flush", seen)
-    monkeypatch.setattr(SharedPage, "set_flushed", rash)
+    monkeypatch.setattr(Flusher, "_advance", rash)
     with LEDGER.apart(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
         test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
