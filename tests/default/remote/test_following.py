@@ -61,7 +61,8 @@ def test_waiting_tasks_have_no_threads_and_can_be_canceled(server: Server, key_i
             assert len(set(threading.enumerate()) - before) < 20
             for key, task in enumerate(tasks):
                 await topic.append(key, key=key)
-                await asyncio.sleep(key / 10_000)  # varies the step at which it is canceled
+                for _ in range(5 * key):  # varies the step at which it is canceled
+                    await asyncio.sleep(0)
                 task.cancel()
                 await asyncio.wait([task])
                 assert (await anext(followers[key]) if task.cancelled() else task.result()).value == key
