@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 import kafkalite
-from tests.benchmarks import appends, events, growth, replicas, report, server, summary
+from tests.benchmarks import calls, events, growth, replicas, report, server, summary
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -54,9 +54,11 @@ def test_every_experiment_measures_all_its_peers(
 
 @pytest.mark.matrix
 def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    assert appends.main(["--quick", "--directory", str(tmp_path)]) == 0
+    assert calls.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
     shown = capsys.readouterr().out
-    assert [row.name for one in appends.EXPERIMENTS for row in one.rows if row.name not in shown] == []
+    assert [
+        row for row in ("conditional append", "16 processes", "replay, merged", "without C") if row not in shown
+    ] == []
 
 
 @pytest.mark.matrix

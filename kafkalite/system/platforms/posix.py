@@ -240,7 +240,7 @@ class Fifo:
     """A named pipe, opened for reading and writing: it then never reports an end of file, and never causes SIGPIPE."""
 
     def __init__(self, directory: int, name: str) -> None:
-        self._file = io.FileIO(_open(name, os.O_RDWR, 0, directory), "r+")
+        self._file = io.FileIO(open_file(Path(name), os.O_RDWR, 0, directory), "r+")
         self.fileno, self.close, self.send = self._file.fileno, self._file.close, self._file.write
         status = os.fstat(self.fileno())
         if not stat.S_ISFIFO(status.st_mode) or status.st_nlink > 1:  # another user may control the directory
