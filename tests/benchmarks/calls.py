@@ -195,8 +195,8 @@ def compare(arguments: Sequence[str]) -> Outcome:
     (flush,), disk, (one, many), counts = map(found.pop, ("flush", "disk", "spread", "counts"))
     lines = [["µs per record", "kafkalite", "SQLite", "SQLite / kafkalite", "without C", "SQLite / without C"]]
     for name, (own, theirs) in found.items():
-        figures = own, theirs, theirs / own, python[name][0], python[name][1] / python[name][0]
-        lines.append([name, *map(report.number, figures)])
+        measurements = own, theirs, theirs / own, python[name][0], python[name][1] / python[name][0]
+        lines.append([name, *map(report.number, measurements)])
     return Outcome(
         lines,
         f"A bare write and flush took {flush:,.0f} µs. After `vacuum`, the store took {disk[0] / disk[1]:.2f} of "
