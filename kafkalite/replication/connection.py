@@ -7,34 +7,40 @@
     AHEAD      leader    "you have published commits that I lack: stop, and keep them"
     START      leader    "truncate your journal at this position"; the reply is ACK
     NEW        leader    "your disk lost what it had acknowledged: rejoin as a new replica"
-    COPY       leader    "your store must be replaced"; if the follower has closed it, a tar archive follows
+    COPY       leader    "your store must be replaced"; if the follower has closed it, see `copying`
     DATA       leader    commits from a position on; the reply is ACK, once they are on disk
     PING       leader    nothing new; a position is the size of a segment to make room for. The reply is ACK
     BLOCKED    leader    as PING, but it cannot reach etcd: this does not count as a heartbeat
     ACK        follower  where its journal ends; its body is `FULL` if it has no such room, or `STALLED`. In place of
                          the published position it has the last purge that it has completed
-    STATUS     anyone    requests a host's status; the reply is STATUS
+    PROGRESS   follower  it is still receiving, writing or indexing, and has advanced
+    STATUS     anyone    requests a host's status; the reply is STATUS. This is also the pre-vote
     FORWARD    follower  who sent a client's request; DATA follows with the request, and the reply is DATA
 
 Each message has an epoch, the position up to which the journal is published, a position, and a body. A connection
-belongs to one epoch. With a `Secret` both hosts prove with TLS that they have it, and all traffic is encrypted.
-Without one, hosts on the same machine must run as the same user, or as root: these can read the store's files anyway.
+belongs to one epoch. Its timeout is the time without progress, so a message may take any time. The sender learns of
+progress from PROGRESS, because its own socket buffer can hide megabytes.
+
+With a `Secret` both hosts prove with TLS that they have it, and all traffic is encrypted. Without one, hosts on the
+same machine must run as the same user, or as root: these can read the store's files anyway.
 """
 
 import contextlib
 import json
+import selectors
 import socket
+from collections.abc import Callable
 from ipaddress import ip_address
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from kafkalite.replication.secret import Secret
-from kafkalite.system import descriptors, disk
+from kafkalite.system import clock, descriptors, disk
 from kafkalite.system.network import starting_tls
 
 HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
 DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
-BUSY, AHEAD, FORWARD = b"W", b"X", b"F"
+BUSY, AHEAD, FORWARD, PROGRESS = b"W", b"X", b"F", b"G"
 FULL, STALLED = b"full", b"stalled"
 """`STALLED` says that its disk hangs or is full."""
 
@@ -44,6 +50,11 @@ MAX_BYTES: Final = 1 << 31
 """Maximum size of a message; commits are smaller."""
 MAX_GREETING_BYTES: Final = 1 << 12
 """Maximum size of the first message, which may come from anyone."""
+SEND_BYTES: Final = 1 << 14
+"""A message of this size is sent in one call. A larger one is sent while the peer's PROGRESS is read."""
+RECEIVE_BYTES: Final = 1 << 16
+HEARTBEAT_SECONDS: Final = 0.25
+"""Seconds between two PINGs when there is nothing to send, and between two PROGRESS messages."""
 
 
 class Message(NamedTuple):
@@ -74,30 +85,73 @@ class ReplicationConnection:
 
     def __init__(self, connected: socket.socket, timeout: float) -> None:
         self.socket = connected
+        self.on_progress: Callable[[], object] | None = None
+        """Called when PROGRESS arrives, or a part of a long message."""
+        self.reports_progress = False
+        """Whether `report_progress` sends anything."""
+        self._sent_at = 0.0
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connected.settimeout(timeout)
 
     def send(self, message: Message) -> None:
         """Send a message."""
-        head = HEAD.pack(MAGIC, *message[:4], len(message.body))
-        self.socket.sendall(head + message.body)
+        head, is_long = HEAD.pack(MAGIC, *message[:4], len(message.body)), len(message.body) > SEND_BYTES
+        self.socket.sendall(head if is_long else head + message.body)
+        if is_long:
+            self.write(message.body)
+        self._sent_at = clock.monotonic()
+
+    def write(self, data: bytes) -> None:
+        """Send bytes as they are. The peer may send nothing but PROGRESS meanwhile."""
+        rest = memoryview(data)
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.socket, selectors.EVENT_READ | selectors.EVENT_WRITE)
+            while rest:
+                ready = selector.select(self.socket.gettimeout())
+                if not ready:
+                    raise TimeoutError("the peer receives nothing")
+                if not ready[0][1] & selectors.EVENT_READ:
+                    rest = rest[self.socket.send(rest) :]
+                elif self._receive(0).kind != PROGRESS:
+                    raise ConnectionError("the peer answered a message that it has not received")
+
+    def report_progress(self) -> None:
+        """Send PROGRESS, unless something was just sent. A failure shows at the next call."""
+        if self.reports_progress and clock.monotonic() - self._sent_at >= HEARTBEAT_SECONDS:
+            with contextlib.suppress(OSError):
+                self.send(Message(PROGRESS))
 
     def receive(self, max_bytes: int = MAX_BYTES) -> Message:
-        """Wait for the next message, which has a body of at most `max_bytes` bytes."""
-        magic, kind, epoch, published, position, size = HEAD.unpack(self._read(HEAD.size))
+        """Wait for the next message other than PROGRESS, which has a body of at most `max_bytes` bytes."""
+        while (message := self._receive(max_bytes)).kind == PROGRESS and self.on_progress:
+            pass
+        return message
+
+    def _receive(self, max_bytes: int) -> Message:
+        magic, kind, epoch, published, position, size = HEAD.unpack(self._read_exactly(HEAD.size))
         if magic != MAGIC or size > max_bytes:
             raise ConnectionError("the peer is not a host of a replicated store")
-        return Message(kind, epoch, published, position, self._read(size))
+        if kind == PROGRESS and self.on_progress:
+            self.on_progress()
+        return Message(kind, epoch, published, position, self._read_exactly(size))
 
-    def _read(self, size: int) -> bytes:
-        data = bytearray(size)
-        view, at = memoryview(data), 0
-        while at < size:
-            count = self.socket.recv_into(view[at:])
-            if not count:
-                raise ConnectionError("the peer closed the connection")
-            at += count
-        return bytes(data)
+    def _read_exactly(self, size: int) -> bytes:
+        pieces = []
+        while size:
+            pieces.append(self.read(size))
+            size -= len(pieces[-1])
+        return b"".join(pieces)
+
+    def read(self, size: int) -> bytes:
+        """Return the next bytes as they are: at least one, and at most `size`."""
+        data = self.socket.recv(min(size, RECEIVE_BYTES))
+        if not data:
+            raise ConnectionError("the peer closed the connection")
+        if len(data) < size:
+            self.report_progress()
+            if self.on_progress:
+                self.on_progress()
+        return data
 
     def disconnect(self) -> None:
         """Shut the connection down; the thread that uses it then closes it."""
@@ -110,7 +164,7 @@ class ReplicationConnection:
 
 
 def connect(address: tuple[str, int], timeout: float, secret: Secret | None = None) -> ReplicationConnection:
-    """Connect to a host; each call on the connection then takes at most `timeout` seconds."""
+    """Connect to a host; a call on the connection then fails after `timeout` seconds without progress."""
     descriptors.fill_standard()
     connected = socket.create_connection(address, timeout)
     with starting_tls():

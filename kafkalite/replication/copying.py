@@ -4,47 +4,71 @@ The leader streams its journal as a tar archive, directly from the live segments
 immediately and needs no extra space on the leader's disk. The segments are retained until they are sent. The host
 unpacks the archive next to its store, turns it into a new replica, verifies it completely, and only then removes its
 old store. An old store that was too damaged to compare with the leader's journal is kept as NAME-damaged.
+
+A copy resumes by whole segments. The host's TAIL offers those that it has, each with its header's checksum and its
+length, which identify its frames: an era has only one leader. The body of COPY names those that still belong to the
+journal. The archive has only their headers, whose links may have changed.
+
+COPY also has the size of the store, and whether the host may delete its old one first to make room (rule 13 in `node`).
 """
 
+import contextlib
 import io
-import socket
 import tarfile
+from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, Any, Final, cast
 
 from kafkalite.api.connect import connect
+from kafkalite.errors import KafkaliteError, StoreFullError
 from kafkalite.log import log
+from kafkalite.replication.connection import COPY, Message, ReplicationConnection, json_body
 from kafkalite.storage import opening
 from kafkalite.storage.copy.backup import superblock_of
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.place import SUPERBLOCK_NAME, VOLUME_ENTRY, place_at, resolve
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.replica.follower import FLUSH_BYTES
 from kafkalite.system import disk, permissions
 
-TIMEOUT: Final = 60.0
-"""Seconds without progress after which a copy is aborted."""
+TIMEOUT: Final = 10.0
+"""Seconds without progress after which a copy is interrupted."""
 CHUNK_BYTES: Final = 1 << 20
 
 
-def send(engine: Engine, connected: socket.socket) -> None:
-    """Send a copy of the store as of now. After an `EvictedError`, the host has an incomplete one."""
-    connected.settimeout(TIMEOUT)
-    with (
-        RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained,
-        connected.makefile("wb") as stream,
-        tarfile.open(fileobj=stream, mode="w|", bufsize=CHUNK_BYTES) as archive,
-    ):
-        now = engine.positions()
+def send(
+    engine: Engine, connection: ReplicationConnection, epoch: int, offered: Sequence[Sequence[int]] = (), *,
+    may_discard: bool = False,
+) -> None:  # fmt: skip
+    """Send COPY, and the store as of now. After an `EvictedError`, the host has an incomplete copy."""
+    connection.socket.settimeout(TIMEOUT)
+    with RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained:
+        now, has = engine.positions(), set(map(tuple, offered))
         parts = retained.snapshot(now.tail)
+        kept = {segment.file_name(header.number) for header, end in parts if (header.checksum, end) in has}
+        plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard)
+        connection.send(Message(COPY, epoch, body=plan))
         sealed = superblock_of(engine)._replace(
             state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
         )
-        _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
-        for part in parts:
-            _add(archive, segment.file_name(part.header.number), part.end, _Frames(engine.journal, retained, part))
+        with _archive(connection, "w|") as archive:
+            _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
+            for part in parts:
+                name = segment.file_name(part.header.number)
+                sent = part._replace(end=segment.HEADER_SIZE) if name in kept else part
+                _add(archive, name, sent.end, _Frames(engine.journal, retained, sent))
+    with contextlib.suppress(OSError):  # closing with an unread PROGRESS would discard what is still buffered
+        connection.receive(0)
+
+
+def _archive(connection: ReplicationConnection, mode: Any) -> tarfile.TarFile:
+    stream = cast("IO[bytes]", connection)
+    archive = tarfile.open(fileobj=stream, mode=mode, bufsize=CHUNK_BYTES)  # noqa: SIM115  (the caller closes it)
+    vars(archive)["copybufsize"] = CHUNK_BYTES
+    return archive
 
 
 def _add(archive: tarfile.TarFile, name: str, size: int, source: Any) -> None:
@@ -73,24 +97,73 @@ class _Frames:
         return data
 
 
-def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool = False) -> None:
-    """Receive a copy, and use it to replace the store at `path`, which no process has open here."""
-    connected.settimeout(TIMEOUT)
-    place = place_at(path, is_directory=True)
+def offer(place: Place) -> list[tuple[int, int]]:
+    """Return the header's checksum and the length of each segment that an interrupted copy has left."""
+    found = []
+    for path in sorted(place.received.glob("*.segment")):
+        with contextlib.suppress(OSError, KafkaliteError), disk.opened(path, write=False) as fd:
+            if header := segment.decode_header(disk.read(fd, segment.HEADER_SIZE, 0)):
+                found.append((header.checksum, disk.file_size(fd)))
+    return found
+
+
+def receive(
+    connection: ReplicationConnection, place: Place, copy: Message, *, keeps_old: bool = False,
+    may_discard: bool = False,
+) -> None:  # fmt: skip
+    """Receive the archive after COPY, and replace the store, which this process does not have open.
+
+    The old store is deleted first if the volume is small, and both the leader and `may_discard` allow that.
+    """
+    connection.socket.settimeout(TIMEOUT)
     place.refuse_mount_point()
-    new, old = place.received, place.old_replica(is_damaged=keeps_old)
-    disk.remove_files(new)
-    disk.make_directory(new, 0o700)
+    new, plan = place.received, copy.json if copy.body else {}
+    disk.remove_files(place.old_replica(is_damaged=False))
+    _keep_only(new, set(plan.get("kept", ())))
+    room, size = disk.free_bytes(new) + sum(map(disk.used_bytes, new.iterdir())), plan.get("size", 0)
+    if room < 2 * size and any(place.path.glob("*.segment")):  # the store grows meanwhile, and etcd needs space too
+        if may_discard and plan["may_discard"]:
+            _discard(place)
+            keeps_old = False
+        elif room < size:
+            raise StoreFullError(
+                f"a copy needs {size} bytes beside the old store, and {room} are free. The old store is deleted only "
+                "if two intact replicas are in sync, and it can have no record that they lack: start the other hosts, "
+                f"free space, or move {place.path} away"
+            )
     try:
-        _unpack(connected, new)
-        if path.is_dir():  # otherwise it stays private
-            permissions.apply_access(new, disk.access_of(path))
-            resolve(new).correct_access(resolve(path).access())
-        opening.adopt(resolve(new), epoch)
+        _unpack(connection, new)
+        if place.path.is_dir():  # otherwise it stays private
+            permissions.apply_access(new, disk.access_of(place.path))
+            resolve(new).correct_access(resolve(place.path).access())
+        opening.adopt(resolve(new), copy.epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
-    except BaseException:
-        disk.remove_files(new)  # it takes as much space as the store, and may not be needed again
+    except KafkaliteError:  # not a lost connection: the copy may be damaged, or fill the disk
+        disk.remove_files(new)
         raise
+    _replace(place, new, keeps_old=keeps_old)
+
+
+def _keep_only(directory: Path, names: Collection[str]) -> None:
+    if not names:
+        disk.remove_files(directory)  # it may be a link
+    disk.make_directory(directory, 0o700)
+    for path in directory.iterdir():
+        if path.name not in names:
+            disk.remove_files(path)
+
+
+def _discard(place: Place) -> None:
+    log().warning("%s is deleted to make room for a copy: two other replicas are in sync", place.path)
+    empty = place.received / "empty"
+    disk.make_directory(empty, 0o700)
+    permissions.apply_access(empty, disk.access_of(place.path))
+    _replace(place, empty, keeps_old=False)
+
+
+def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
+    """Put a directory in the store's place. A crash leaves the old store, the new one, or none."""
+    path, old = place.path, place.old_replica(is_damaged=keeps_old)
     disk.remove_files(old)
     if path.exists():
         disk.rename(path, old)
@@ -104,16 +177,17 @@ def receive(connected: socket.socket, path: Path, epoch: int, *, keeps_old: bool
         disk.remove_files(old)
 
 
-def _unpack(connected: socket.socket, new: Path) -> None:
-    """Write the files of an archive durably; raises `ConnectionError` if it ends early."""
+def _unpack(connection: ReplicationConnection, new: Path) -> None:
+    """Write the files of an archive durably, and end the connection; raises `ConnectionError` if it ends early."""
     try:
-        with connected.makefile("rb") as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
+        with _archive(connection, "r|") as archive:
             for member in archive:
                 source = archive.extractfile(member)
                 if source is not None:
                     _write(source, new / Path(member.name).name)
-    except tarfile.TarError as error:
+    except (tarfile.TarError, ConnectionError) as error:
         raise ConnectionError(f"the copy is incomplete: {error}") from error
+    connection.disconnect()
     segments = sorted(new.glob("*.segment"))
     for one in segments:
         _extend(one, is_last=one is segments[-1])
@@ -121,13 +195,17 @@ def _unpack(connected: socket.socket, new: Path) -> None:
 
 
 def _write(source: IO[bytes], path: Path) -> None:
-    """Write a file, durably."""
-    at = 0
-    with disk.opened(path, write=True, create=True) as fd, disk.translated(f"cannot write the copy {path}"):
+    """Write the start of a file, durably."""
+    at, writing = 0, disk.translated(f"cannot write the copy {path}")
+    with disk.opened(path, write=True, create=True) as fd:
         while data := source.read(CHUNK_BYTES):
-            disk.write(fd, [data], at, len(data))
-            at += len(data)
-        disk.flush(fd)
+            with writing:
+                disk.write(fd, [data], at, len(data))
+                at += len(data)
+                if not at % FLUSH_BYTES:
+                    disk.flush(fd)
+        with writing:
+            disk.flush(fd)
 
 
 def _extend(path: Path, *, is_last: bool) -> None:

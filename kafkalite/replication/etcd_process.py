@@ -39,7 +39,7 @@ class EtcdProcess:
     def __init__(
         self, directory: Path, name: str, members: Mapping[str, ClusterMember], is_new: Callable[[ClusterMember], bool]
     ) -> None:
-        """Start etcd. `is_new` checks whether another host's etcd has no data either."""
+        """Start etcd. `is_new` checks whether `has_data` is false on another host too."""
         self._ending = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
         self._directory = directory
@@ -60,7 +60,10 @@ class EtcdProcess:
                 "`etcd`, which the hosts use to elect a leader, is not installed: install it (Debian, Ubuntu: apt "
                 "install etcd-server; macOS: brew install etcd), or use a running one with --etcd URL"
             )
-        self.has_data = self._finds_data() or _is_listening(me)
+        self._founding = directory / "founding"
+        """A file that exists from etcd's first start until it has answered. Until then, it has agreed on nothing."""
+        self._is_foreign = _is_listening(me)
+        """Whether a process that this one has not started has etcd's port."""
         disk.make_directory(directory)
         self._refuse_links()
         tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
@@ -78,9 +81,20 @@ class EtcdProcess:
     def _refuse_links(self) -> None:
         """Raise `StoreLocationError` if etcd or this class would write to another file through a link."""
         disk.refuse_links(*self._directory.rglob("*"))
-        for name in ("etcd.log", "etcd.log.1", "certificate.pem"):
+        for name in ("etcd.log", "etcd.log.1", "certificate.pem", self._founding.name):
             with contextlib.suppress(FileNotFoundError):
                 disk.close(disk.open_file(self._directory / name, write=True))  # refuses a hard link
+
+    @property
+    def has_data(self) -> bool:
+        """Whether this host may have been part of a working etcd cluster."""
+        return (self._finds_data() or self._is_foreign) and not self._founding.exists()
+
+    def record_answer(self) -> None:
+        """Record that a majority of etcd has answered. Call this before relying on the answer."""
+        if self._founding.exists():
+            disk.unlink(self._founding)
+            disk.flush_directory(self._directory)
 
     def _finds_data(self) -> bool:
         """Return whether etcd has data. The directory alone proves nothing: it may be an empty mount point."""
@@ -90,7 +104,7 @@ class EtcdProcess:
         """Start etcd, and restart it whenever it exits unexpectedly."""
         while _is_listening(self._me) and not self._ending.wait(SHUTDOWN_SECONDS):
             pass
-        self.has_data = self._finds_data()  # the process that had the port may have been something else
+        self._is_foreign = False
         while (state := self._state()) is not None:
             try:
                 self._refuse_links()
@@ -124,6 +138,8 @@ class EtcdProcess:
 
     def problem(self) -> str:
         """Return why this host's etcd is not running; empty if it is."""
+        if self._is_foreign and not self._finds_data():
+            return f"another process uses port {self._me.port + 2}, such as the etcd of a deleted store: stop it"
         if self._failure or _is_listening(self._me):
             return self._failure
         return "its etcd is not running"
@@ -158,6 +174,8 @@ class EtcdProcess:
             if state is not None:
                 return state
             if all(map(self._is_new, others)):
+                with contextlib.suppress(OSError):  # on a full disk, etcd reports the error
+                    self._founding.touch()
                 return "new"
             self._outage.fail(
                 f"host {self._me.name} has no etcd data, and is waiting for all hosts, or for a majority of an "

@@ -44,11 +44,12 @@ from kafkalite.replication.connection import (
 )
 from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
-from kafkalite.replication.leader import REPLICA_TIMEOUT
+from kafkalite.replication.in_sync import LeaderWatch
+from kafkalite.replication.leader import IDLE_TIMEOUT
 from kafkalite.replication.member import ClusterMember, addresses, parse_peers
-from kafkalite.replication.node import POLL_SECONDS, ReplicationNode, refuse_if_incompatible
+from kafkalite.replication.node import LEADER_TIMEOUT, POLL_SECONDS, ReplicationNode, negotiate
 from kafkalite.replication.port import Port
-from kafkalite.replication.record import MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
+from kafkalite.replication.record import EPOCHS_AHEAD, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import peer_problems, request_status
 from kafkalite.replication.versions import own_versions
@@ -62,7 +63,8 @@ from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import new_replica_id
 from kafkalite.system import descriptors, disk, health
-from kafkalite.system.clock import Deadline, sleep
+from kafkalite.system.clock import Deadline, monotonic, sleep
+from kafkalite.system.locks import FREEING_TIMEOUT
 
 T = TypeVar("T")
 
@@ -72,7 +74,7 @@ NEW_HOST: Final = "waits for all hosts"
 WAITS_FOR_ETCD: Final = "waits for etcd"
 WAITS_FOR_COPY: Final = "waits for a copy"
 COPY_SECONDS: Final = 30.0
-"""Seconds that a host waits for a copy before it checks its own store again."""
+"""Seconds without a part of a copy after which a host checks its own store again."""
 REOPEN_SECONDS: Final = 5.0
 """How long a port may stay in use after it was closed: a child that is starting has a copy of it."""
 REPORT_SECONDS: Final = 5.0
@@ -145,6 +147,7 @@ class Host:
         self._node: ReplicationNode | None = None
         self._leader: ReplicationConnection | None = None
         """The connection over which a copy is received."""
+        self._leader_watch = LeaderWatch()
         self._own_etcd: EtcdProcess | None = None
         self._problem = ""
         """What this host waits for, for `kafkalite cluster status`."""
@@ -241,21 +244,25 @@ class Host:
                 status = json_body(
                     role=NEW_HOST if is_new else self._role, members=addresses(self.members),
                     epoch=self._stored_epoch(), problem=self._problem, versions=own_versions(),
+                    heard_epoch=self._leader_watch.heard_epoch(monotonic(), LEADER_TIMEOUT),
                 )  # fmt: skip
                 connection.send(Message(STATUS, body=status))
 
         self._role = role
-        return contextlib.closing(Port(self._listening(), self._secret, 2 * REPLICA_TIMEOUT, serve))
+        return contextlib.closing(Port(self._listening(), self._secret, IDLE_TIMEOUT, serve))
 
     def _stored_epoch(self) -> int | None:
         """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
         read.
         """
-        found = None
+        found = self._superblock()
+        return found.epoch if found is not None else None if self._has_segments() else 0
+
+    def _superblock(self) -> superblock.Superblock | None:
         with contextlib.suppress(KafkaliteError, OSError):
             file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
-            found = superblock.read(file.fd, str(self.path))
-        return found.epoch if found is not None else None if self._has_segments() else 0
+            return superblock.read(file.fd, str(self.path))
+        return None
 
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
@@ -292,6 +299,8 @@ class Host:
             return ""
 
         self._wait(not_ready_reason, self._etcd_problems)
+        if self._own_etcd is not None and not self._ending.is_set():
+            self._own_etcd.record_answer()
         if not value:
             return None
         record = LeadershipRecord(**value)
@@ -305,6 +314,14 @@ class Host:
         if own is None:
             return [f"check --etcd {', '.join(self._urls)} and the ETCDCTL_ variables"]
         found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
+        roles = {name: request_status(one).get("role") for name, one in self.members.items()}
+        old = [name for name, role in roles.items() if role != NEW_HOST]
+        if all(roles.values()) and 0 < 2 * len(old) <= len(roles):
+            found.append(
+                f"etcd has data only on {', '.join(old)}, which is no majority: stop all hosts, remove "
+                f"{own.log_path.parent.name}/ on each, and start them again. If the store has run before, then run "
+                "`kafkalite cluster recover`"
+            )
         return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 
     def _record_or_bootstrap(self, etcd: Etcd) -> LeadershipRecord | None:
@@ -406,11 +423,16 @@ class Host:
 
         If none connects, return: this host's own replica may be eligible to lead.
         """
-        deadline, report = Deadline(COPY_SECONDS), Deadline(REPORT_SECONDS)
-        turn, outcome = threading.Lock(), Future[None]()
+        turn, outcome, report = threading.Lock(), Future[None](), Deadline(REPORT_SECONDS)
+        self._leader_watch = watch = LeaderWatch()
+        watch.expect(0, monotonic())
 
         def on_hello(connection: ReplicationConnection, hello: Message) -> None:
             if not turn.acquire(blocking=False):
+                if hello.epoch >= watch.epoch and (previous := self._leader):  # its sender has given up, or is deposed
+                    previous.disconnect()
+                if hello.epoch == watch.epoch:
+                    watch.hear(hello.epoch, monotonic())
                 connection.send(Message(BUSY))
                 return
             try:
@@ -420,6 +442,7 @@ class Host:
                 outcome.set_exception(error)
             except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
                 rarely.warning("%s has not received a copy yet: %s", self.path, str(error))
+                self._problem = f"it has not received a copy yet: {error}"
                 self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
             finally:
                 self._role = WAITS_FOR_COPY
@@ -427,7 +450,9 @@ class Host:
 
         log().warning("%s is waiting for a copy of the leader's store", self.path)
         with self._serving_status(WAITS_FOR_COPY, on_hello):
-            while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set() and not deadline.passed():
+            while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set():
+                if watch.is_silent(monotonic(), COPY_SECONDS):
+                    break
                 if report.passed() and not turn.locked():
                     report = Deadline(None)
                     found = "; ".join(peer_problems(self.members, self.name))
@@ -443,30 +468,45 @@ class Host:
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.json["store"]):
             return False  # etcd knows no such leader
-        if problem := refuse_if_incompatible(connection, self.name, hello):
+        if problem := negotiate(connection, self.name, hello):
             rarely.error("%s", problem)
             self._problem = problem
             return False
         if hello.json.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
             return published is not None
         boundaries, era = ([], 0) if published is None else ([published.end], published.era)
+        place = place_at(self.path, is_directory=True)
         tail = json_body(
-            copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage, versions=own_versions()
-        )
+            copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage, versions=own_versions(),
+            segments=copying.offer(place),
+        )  # fmt: skip
         self._got_damage = False
         connection.send(Message(TAIL, hello.epoch, body=tail))
-        connection.socket.settimeout(copying.TIMEOUT)  # the leader waits for its cleaner first
+        connection.socket.settimeout(FREEING_TIMEOUT + copying.TIMEOUT)  # the leader waits for its cleaner first
         self._leader = connection
         try:
-            kind = b"" if self._ending.is_set() else connection.receive().kind
-            if kind == AHEAD:
+            answer = Message(b"") if self._ending.is_set() else connection.receive()
+            if answer.kind == AHEAD:
                 raise self._ahead_error()
-            if kind == COPY:
+            if answer.kind == COPY:
                 self._role, keeps_old = "receives a copy", published is None and self._has_segments()
-                copying.receive(connection.socket, self.path, hello.epoch, keeps_old=keeps_old)
+                connection.on_progress = lambda: self._leader_watch.hear(hello.epoch, monotonic())
+                may_discard = self.name not in map(host_of, record.in_sync) and self._is_superseded(record)
+                copying.receive(connection, place, answer, keeps_old=keeps_old, may_discard=may_discard)
         finally:
             self._leader = None
-        return kind == COPY
+            self._published = published if self._has_segments() else None
+        return answer.kind == COPY
+
+    def _is_superseded(self, record: LeadershipRecord) -> bool:
+        """Return whether the leader has all that this host's store has published.
+
+        The leader has compared the journals if the store could be opened. Otherwise only a recovery can have lost any.
+        """
+        found = self._superblock()
+        is_same_store = found is not None and found.store_id.hex() == record.store
+        is_recovered = found is None or found.epoch // EPOCHS_AHEAD != record.epoch // EPOCHS_AHEAD
+        return self._published is not None or (is_same_store and not is_recovered)
 
     def _ahead_error(self) -> ConfigError:
         return ConfigError(

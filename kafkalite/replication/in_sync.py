@@ -1,4 +1,4 @@
-"""The rules of the in-sync replicas: who may lead, what is published, and when a leader may answer a read.
+"""The rules of the in-sync replicas: who may lead and when, what is published, and when a leader may answer a read.
 
 They use no clock, thread or connection. `Leader` and `ReplicationNode` call them, and so does the simulation in
 `tests/default/replication/model.py`. The in-sync replicas change in this order:
@@ -11,10 +11,11 @@ So the leader waits for every replica that could take over. A replica stops answ
 an answer from all of them a proof that nobody has.
 """
 
-from collections.abc import Collection, Hashable, Sequence
+import math
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import NamedTuple
 
-from kafkalite.replication.record import MIN_IN_SYNC
+from kafkalite.replication.record import MIN_IN_SYNC, LeadershipRecord, host_of
 from kafkalite.storage.journal.segment import JournalEnd
 
 
@@ -69,6 +70,11 @@ class InSync:
         """Return whether a replica whose journal ends here lacks what it has acknowledged, and needs a new id."""
         return copy in self.in_sync and position < self.published.position
 
+    def may_discard(self, host: str, intact: Collection[str]) -> bool:
+        """Return whether a host may delete its store before it has a copy. `intact` are the undamaged hosts online."""
+        is_needed = host in map(host_of, self.waits_for)
+        return not is_needed and sum(host_of(copy) in intact for copy in self.in_sync) >= MIN_IN_SYNC
+
     def propose(self, caught_up: Collection[str], late: Collection[str]) -> list[str] | None:
         """Return the in-sync replicas to write to etcd; None if nothing has to be written."""
         wanted = list(self.in_sync)
@@ -91,6 +97,63 @@ class InSync:
             self.waits_for = set(in_sync)
         else:  # an earlier request of ours succeeded, or a host was replaced: wait for both sets
             self.waits_for |= set(in_sync)
+
+
+class LeaderWatch:
+    """What a host hears from its leader, and when it tries to take over. Times are seconds on its own clock.
+
+    A replica that misses its leader first asks the other hosts, as in Raft's pre-vote. Otherwise two replicas with a
+    broken link between them would depose each other forever.
+    """
+
+    def __init__(self) -> None:
+        self.epoch = 0
+        self.dead_epoch = 0
+        """The epoch whose leader's port refuses connections."""
+        self._heard_at = self._silent_since = -math.inf
+        self._is_postponed = False
+
+    def expect(self, epoch: int, now: float) -> None:
+        """Begin to wait for the leader of an epoch."""
+        self.epoch, self._heard_at, self._silent_since, self._is_postponed = epoch, -math.inf, now, False
+
+    def hear(self, epoch: int, now: float) -> None:
+        """Record bytes from a leader, unless it says that it needs etcd and cannot reach it."""
+        if epoch >= self.epoch:
+            self.epoch, self._heard_at, self._silent_since, self._is_postponed = epoch, now, now, False
+            self.dead_epoch = 0
+
+    def heard_epoch(self, now: float, timeout: float) -> int:
+        """Return the answer to a pre-vote: the epoch whose leader this host hears, or 0."""
+        return self.epoch if now - self._heard_at < timeout and self.epoch != self.dead_epoch else 0
+
+    def is_silent(self, now: float, timeout: float) -> bool:
+        """Return whether this host has waited for its leader for longer than the timeout."""
+        return now - self._silent_since > timeout
+
+    def is_due(self, copy: str, record: LeadershipRecord, now: float, timeout: float) -> bool:
+        """Return whether a replica should begin a pre-vote."""
+        if record.epoch > self.epoch:
+            self.expect(record.epoch, now)
+        is_dead = self.dead_epoch == record.epoch and not self._is_postponed
+        return copy in record.in_sync and (is_dead or _is_vacant(copy, record) or self.is_silent(now, timeout))
+
+    def wins(self, copy: str, record: LeadershipRecord, answers: Mapping[str, int], now: float) -> bool:
+        """Return whether a replica takes over, given the `heard_epoch` of each other host that answered.
+
+        Without an answer it could replicate to nobody. A leader that answers only for itself gets one more timeout:
+        this host may have been paused, but the leader may also be unable to connect to anybody.
+        """
+        hearing = {host for host, epoch in answers.items() if epoch >= record.epoch and not _is_vacant(copy, record)}
+        if hearing == {host_of(record.leader)} and not self._is_postponed:
+            self._silent_since, self._is_postponed = now, True
+            return False
+        return bool(answers) and not hearing - {host_of(record.leader)}
+
+
+def _is_vacant(copy: str, record: LeadershipRecord) -> bool:
+    """Return whether the record names this follower as the leader, or a host that was replaced."""
+    return record.leader == copy or record.leader not in record.in_sync
 
 
 def after_takeover(copy: str, leader: str, in_sync: Sequence[str]) -> Sequence[str] | None:

@@ -33,6 +33,7 @@ from kafkalite.replication.connection import (
     COPY,
     DATA,
     FULL,
+    HEARTBEAT_SECONDS,
     HELLO,
     NEW,
     PING,
@@ -61,7 +62,9 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FREEING_TIMEOUT, SegmentLocks
 
 REPLICA_TIMEOUT: Final = 2.0
-"""Seconds after which an in-sync replica is removed if it has not acknowledged the available data."""
+"""Seconds after which an in-sync replica is removed if it is silent, or lacks what another follower has."""
+IDLE_TIMEOUT: Final = 2 * REPLICA_TIMEOUT
+"""Seconds without progress after which a connection is closed. Its last message is then sent again in full."""
 ISOLATION_SECONDS: Final = 4.0
 """A host that has reached neither etcd nor the other end of replication for this long is isolated."""
 RETAIN_SECONDS: Final = 60.0
@@ -69,10 +72,8 @@ RETAIN_SECONDS: Final = 60.0
 MAX_COPY_PAUSE: Final = 30.0
 """After a failed copy the leader pauses, twice as long each time, so that its cleaner can free segments."""
 CONFIRM_TIMEOUT: Final = 10.0
-"""Seconds that a commit waits for the followers."""
+"""Seconds that a commit waits while no follower makes progress."""
 PURGE_TIMEOUT: Final = 60.0
-HEARTBEAT_SECONDS: Final = 0.25
-"""Seconds between two messages when there is nothing to send."""
 ANNOUNCE_SECONDS: Final = 0.002
 """Seconds to delay announcing a published commit, so that it can travel with the next commit."""
 RECONNECT_SECONDS: Final = 0.05
@@ -104,6 +105,8 @@ class Leader:
         """Only followers learn it. They present it when they forward a request on behalf of a client."""
         self._started_at = self.follower_contact_at = clock.monotonic()
         """When a follower last answered."""
+        self.progress_at = 0.0
+        """When the last commit began, or a follower last advanced."""
         self._floor = (0.0, 0)
         self.reserve_bytes = 0
         """During `reserve`, the size that the followers are asked for."""
@@ -131,7 +134,7 @@ class Leader:
         """See `Leadership`."""
         if self.ended:
             raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
-        late = [name for name in self.record.in_sync if self._is_lagging(name)]
+        late = list(filter(self._is_silent, self.record.in_sync))
         if not self.is_open or len(self.record.in_sync) - len(late) < MIN_IN_SYNC:
             raise NotEnoughReplicasError(
                 f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
@@ -159,7 +162,7 @@ class Leader:
 
     def confirm(self, end: int, chain: int) -> None:
         """See `Leadership`."""
-        deadline, rules = Deadline(CONFIRM_TIMEOUT), self.rules
+        rules, self.progress_at = self.rules, clock.monotonic()
         try:
             start = rules.end.position
             with self.changed:
@@ -169,12 +172,12 @@ class Leader:
             with self.changed:
                 self._watchdog.record_progress()
                 while self.ended or not rules.publish(rules.end):
-                    if self.ended or deadline.passed():
+                    if self.ended or clock.monotonic() - self.progress_at > CONFIRM_TIMEOUT:
                         raise OutcomeUnknownError(
                             f"the commit was appended, but {', '.join(rules.missing(end)) or 'etcd'} did not confirm "
                             f"it{': ' + self.ended if self.ended else ''}; the next leader decides its outcome"
                         )
-                    self.changed.wait(min(HEARTBEAT_SECONDS, deadline.left()))
+                    self.changed.wait(HEARTBEAT_SECONDS)
                     self._watchdog.record_progress()  # a slow follower is no fault of this disk
                 self.changed.notify_all()
         except BaseException as error:
@@ -221,10 +224,16 @@ class Leader:
                 why = self.ended or "neither its followers nor etcd answer"
                 raise NotLeaderError(f"this host may no longer be the leader: {why}")
 
-    def _is_lagging(self, name: str) -> bool:
-        """Return whether a replica has taken too long to acknowledge the available data."""
-        seen = max((peer.caught_up_at for peer in self.peers if peer.copy == name), default=self._started_at)
+    def _is_silent(self, name: str) -> bool:
+        """Return whether a replica has neither answered nor made progress for too long."""
+        seen = max((peer.heard_at for peer in self.peers if peer.copy == name), default=self._started_at)
         return name != self.me and clock.monotonic() - seen > REPLICA_TIMEOUT
+
+    def _is_lagging(self, name: str) -> bool:
+        """Return whether a replica is silent, or still lacks what a live follower has had for too long."""
+        before = clock.monotonic() - REPLICA_TIMEOUT
+        best = max((peer.acknowledged for peer in self.peers if peer.advanced_at < before < peer.heard_at), default=0)
+        return self._is_silent(name) or any(peer.copy == name and peer.acknowledged < best for peer in self.peers)
 
     def stop(self, why: str) -> None:
         """Step down. Idempotent."""
@@ -240,11 +249,9 @@ class Leader:
     # In-sync replicas
 
     def in_sync_now(self) -> list[str]:
-        """Return the members of `in_sync` that are connected and not lagging. etcd's record keeps two even if one is
-        dead.
-        """
+        """Return the members of `in_sync` that answer. etcd's record keeps two even if one is dead."""
         live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
-        return [name for name in self.record.in_sync if name in live and not self._is_lagging(name)]
+        return [name for name in self.record.in_sync if name in live and not self._is_silent(name)]
 
     def online_hosts(self) -> dict[str, bool]:
         """Return this host and those that respond to it, each with whether it is in sync and intact."""
@@ -259,7 +266,7 @@ class Leader:
         in_sync = self.in_sync_now()
         if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
             return f"its journal is damaged: {self.scrubber.damage}"
-        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and not self._is_lagging(peer.copy)}
+        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and peer.was_caught_up}
         return self._watchdog.problem if len(able) >= MIN_IN_SYNC and able.intersection(in_sync) else ""
 
     def open_if_confirmed(self) -> bool:
@@ -279,7 +286,7 @@ class Leader:
         try:
             is_written, found = etcd.replace(RECORD, self._written, self.record._replace(in_sync=wanted).to_write())
         except EtcdUnavailableError:  # it may still take effect: keep waiting for both sets
-            self.is_blocked = any(map(self._is_lagging, self.record.in_sync))
+            self.is_blocked = any(map(self._is_lagging, self.rules.waits_for))
             raise
         self.is_blocked = False
         self._adopt(found, is_written=is_written)
@@ -301,7 +308,7 @@ class Leader:
         log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
     def _has_caught_up(self, peer: "_Peer") -> bool:
-        return not self._is_lagging(peer.copy) and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
+        return peer.was_caught_up and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
 
     def _check_etcd(self, etcd: Etcd) -> None:
         """Periodically check for a newer leader or a replaced host, and record the published position in etcd.
@@ -382,8 +389,9 @@ class _Peer:
         self.copy = ""
         """Its replica id, once known: `host:copy`."""
         self.acknowledged = 0
-        self.caught_up_at = clock.monotonic()
-        """When it was last caught up."""
+        self.heard_at = self.advanced_at = clock.monotonic()
+        """When its replica last answered or reported progress, and when `acknowledged` last grew."""
+        self._caught_up_at = -math.inf
         self.is_live = False
         self.is_online = False
         """Whether the host responds, even if it cannot follow yet."""
@@ -395,7 +403,7 @@ class _Peer:
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
-        self._copy_pause = 1.0
+        self._copy_pause, self._offered = 1.0, list[Any]()
         self._outage = Outage(f"replicating to {member.name}")
         self._announced = self.round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
@@ -403,6 +411,16 @@ class _Peer:
     @property
     def _is_wanted(self) -> bool:
         return not self._leader.ended and self in self._leader.peers
+
+    @property
+    def was_caught_up(self) -> bool:
+        """Whether it has had the whole journal within `REPLICA_TIMEOUT`."""
+        return clock.monotonic() - self._caught_up_at <= REPLICA_TIMEOUT
+
+    def _record_progress(self) -> None:
+        self._leader.progress_at = self._leader.follower_contact_at = now = clock.monotonic()
+        if self.is_live:
+            self.heard_at = now
 
     def disconnect(self) -> None:
         if self.connection is not None:
@@ -426,7 +444,7 @@ class _Peer:
             if isinstance(error, CorruptRecordError):  # the next commits were freed, or this journal is damaged
                 self._leader.scrubber.verify_now()
             if isinstance(error, ConnectionRefusedError) and not self.is_live:
-                self.caught_up_at = -math.inf  # its process has stopped: commits need not wait `REPLICA_TIMEOUT`
+                self.heard_at = -math.inf  # its process has stopped: commits need not wait `REPLICA_TIMEOUT`
             if isinstance(error, ssl.SSLCertVerificationError):
                 self._outage.fail(f"{self.member.name} has a different secret: copy this host's --secret to it", ERROR)
             elif self._is_wanted:
@@ -445,13 +463,15 @@ class _Peer:
         )  # fmt: skip
         connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
-        self.is_online = True
+        self.is_online, connection.on_progress = True, self._record_progress
+        connection.socket.settimeout(IDLE_TIMEOUT)
         if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.json)):
             self._outage.fail(problem, ERROR)
         elif answer.kind == REFUSED:
             if answer.epoch > epoch:
                 leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
         elif answer.kind == BUSY:
+            self._record_progress()
             self._retention.extend()
         elif self._start(connection, answer.json):
             self._outage.end()
@@ -471,7 +491,7 @@ class _Peer:
             connection.send(Message(AHEAD, epoch))
             return False
         if common is None or not copy or not self._can_continue(common, published):
-            self._replace(connection, is_ready=not copy)
+            self._replace(connection, tail)
             return False
         if leader.rules.has_lost_data(copy, common.position):
             connection.send(Message(NEW, epoch))
@@ -483,19 +503,19 @@ class _Peer:
         self._check_ack(connection.receive(), common.position)
         with leader.changed:
             self.copy, self._announced = copy, 0
-            self._record_answer(common.position, 0)
+            self._record_answer(common.position, end.position, 0)
             self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
         self._is_copying, self._copy_pause = False, 1.0
         return True
 
-    def _replace(self, connection: ReplicationConnection, *, is_ready: bool) -> None:
-        """Have the host close its store, or send it this one if it `is_ready`. A damaged leader has none to send."""
-        leader = self._leader
+    def _replace(self, connection: ReplicationConnection, tail: Mapping[str, Any]) -> None:
+        """Have the host close its store, or send it this one if it has done so. A damaged leader has none to send."""
+        leader, offered = self._leader, tail.get("segments", [])
         if leader.scrubber.damage:
             return
-        if not is_ready:
+        if tail["copy"]:
             connection.send(Message(COPY, leader.record.epoch))
-        elif self._is_copying:  # the last copy failed, as on a full disk
+        elif self._is_copying and offered == self._offered:  # the last copy achieved nothing, as on a full disk
             self._is_copying = False
             self._retention.release()
             connection.disconnect()
@@ -505,9 +525,12 @@ class _Peer:
         else:
             log().info("%s is receiving a full copy", self.member.name)
             self._retention.begin(leader.rules.published.position, FREEING_TIMEOUT)
-            self._is_copying = True
-            connection.send(Message(COPY, leader.record.epoch))
-            copying.send(leader.engine, connection.socket)
+            self._copy_pause = self._copy_pause if offered == self._offered else 1.0
+            self._is_copying, self._offered = True, offered
+            with leader.changed:
+                intact = [host for host, is_intact in leader.online_hosts().items() if is_intact]
+                may_discard = leader.rules.may_discard(self.member.name, intact)
+            copying.send(leader.engine, connection, leader.record.epoch, offered, may_discard=may_discard)
             self._retention.extend()
 
     def _has_position(self, boundary: JournalEnd, end: JournalEnd) -> bool:
@@ -569,17 +592,19 @@ class _Peer:
         self._announced = published
         self._check_ack(connection.receive(), at)
         with leader.changed:
-            self._record_answer(at, began)
-            leader.follower_contact_at = clock.monotonic()
-            if at >= end:
-                self.caught_up_at = leader.follower_contact_at
+            self._record_answer(at, end, began)
+            self.heard_at = leader.follower_contact_at = clock.monotonic()
             leader.changed.notify_all()
         self._retention.update(end - at)
         self._retention.advance(at)
         if not leader.is_open:
             leader.poll()
 
-    def _record_answer(self, position: int, began: int) -> None:
+    def _record_answer(self, position: int, end: int, began: int) -> None:
+        if position >= end:
+            self._caught_up_at = self.heard_at = clock.monotonic()
+        if position > self.acknowledged:
+            self.advanced_at = self._leader.progress_at = clock.monotonic()
         self.acknowledged, self.round = position, began
         if self._is_wanted:
             self._leader.rules.followers[self] = FollowerProgress(self.copy, position, began)

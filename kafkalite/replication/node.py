@@ -1,8 +1,8 @@
 """Node: this host's role in replication, as a follower or as the leader.
 
-One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout decides when it tries,
-and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders. `_role_lock` is held
-for each follower step and each role change.
+One thread polls the record in etcd. A follower takes over when the leader is silent: a timeout and a pre-vote decide
+when it tries, and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders.
+`_role_lock` is held for each follower step and each role change.
 
 etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
 Time decides when something is tried, never what is allowed. The rules:
@@ -29,6 +29,9 @@ Time decides when something is tried, never what is allowed. The rules:
     sent after the lookup arrived.
 11. Hand over. A leader whose disk hangs, fails or is full steps down if an in-sync replica and one more can write.
     It begins no segment that none of its followers has room for.
+12. Pre-vote. A replica takes over only if another host answers, and no follower hears a leader that reaches etcd.
+13. Discard. A host deletes its store to make room for a copy only if the leader no longer waits for it, and two intact
+    replicas are in sync.
 
 Each replica has a random id in its superblock. A host that lost its disk, or reverted to an older one, joins as a
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
@@ -71,13 +74,14 @@ from kafkalite.replication.connection import (
     json_body,
 )
 from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
-from kafkalite.replication.in_sync import after_takeover
-from kafkalite.replication.leader import ISOLATION_SECONDS, REPLICA_TIMEOUT, Leader, new_term
+from kafkalite.replication.in_sync import LeaderWatch, after_takeover
+from kafkalite.replication.leader import IDLE_TIMEOUT, ISOLATION_SECONDS, REPLICA_TIMEOUT, Leader, new_term
 from kafkalite.replication.member import ClusterMember, addresses
 from kafkalite.replication.port import Port
 from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.scrubber import Scrubber
-from kafkalite.replication.versions import own_versions, refusal
+from kafkalite.replication.status import request_status
+from kafkalite.replication.versions import PROGRESS_PROTOCOL, own_versions, refusal, versions_in
 from kafkalite.replication.watchdog import Watchdog
 from kafkalite.server.cluster_metadata import ForwardedRequest
 from kafkalite.server.monitoring import Counters
@@ -86,16 +90,17 @@ from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.opening import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
-from kafkalite.system import clock, health
+from kafkalite.system import clock, disk, health
 
 LEADER_TIMEOUT: Final = 3.0
-"""Seconds without a message from the leader after which an in-sync replica takes over.
+"""Seconds without a byte from the leader after which an in-sync replica begins a pre-vote.
 
 A live leader removes an unreachable replica from `in_sync` sooner than that.
 """
 TAKEOVER_BACKOFF: Final = 3 * LEADER_TIMEOUT
 """Seconds that a replica backs off after a failed takeover, for example on a full disk."""
 TAKEOVER_TIMEOUT: Final = 3.0
+PRE_VOTE_TIMEOUT: Final = 1.0
 POLL_SECONDS: Final = 0.2
 MANAGE_SECONDS: Final = 0.05
 MAX_REFUSED_CONNECTIONS: Final = 3
@@ -135,7 +140,7 @@ class ReplicationNode:
         self._etcd = etcd
         self._etcd_problem = etcd_problem
         self._etcd_error = ""
-        """Why etcd's last request failed; empty if it succeeded."""
+        """Why requests to etcd fail; empty if the last one succeeded."""
         self._etcd_outage = Outage("reaching etcd")
         self._contact_at = clock.monotonic()
         """When etcd or a leader was last heard from."""
@@ -146,10 +151,7 @@ class ReplicationNode:
         self._role_lock = threading.RLock()
         self._session: ReplicationConnection | None = None
         self._poll_now = threading.Event()
-        self._last_heartbeat = (0, clock.monotonic())
-        """The epoch whose leader was heard from, and when."""
-        self._dead_leader_epoch = 0
-        """The epoch whose leader's process is known to be dead."""
+        self._leader_watch = LeaderWatch()
         self._backoff_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
@@ -158,7 +160,7 @@ class ReplicationNode:
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
         self.watchdog = Watchdog(engine)
-        self._port = Port(listening, members[name].secret, 2 * REPLICA_TIMEOUT, self._serve)
+        self._port = Port(listening, members[name].secret, IDLE_TIMEOUT, self._serve)
         self._thread = threading.Thread(target=self._watch, name=f"kafkalite-node-{name}", daemon=True)
         self._thread.start()
 
@@ -179,6 +181,9 @@ class ReplicationNode:
 
     def _record_progress(self) -> None:
         self.watchdog.record_progress()
+        if (session := self._session) is not None and session.on_progress:
+            session.report_progress()
+            session.on_progress()
 
     def _raise_epoch(self, epoch: int) -> None:
         if epoch > self.epoch:
@@ -239,7 +244,7 @@ class ReplicationNode:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
         with self._role_lock:
-            if refusal := refuse_if_incompatible(connection, self.name, hello):
+            if refusal := negotiate(connection, self.name, hello):
                 rarely.error("%s", refusal)
                 return False
             if hello.json["store"] != store:
@@ -292,11 +297,16 @@ class ReplicationNode:
         return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
 
     def _follow(self, connection: ReplicationConnection, epoch: int) -> None:
+        def hear() -> None:
+            self._contact_at = clock.monotonic()
+            if not is_blocked:
+                self._leader_watch.hear(epoch, self._contact_at)
+
+        is_blocked, connection.on_progress = False, hear
         while True:
             message = connection.receive()
-            self._contact_at = clock.monotonic()
-            if message.kind != BLOCKED:
-                self._last_heartbeat = epoch, self._contact_at
+            is_blocked = message.kind == BLOCKED
+            hear()
             with self._role_lock:
                 if self._session is not connection or self.ended.is_set():
                     return
@@ -312,13 +322,13 @@ class ReplicationNode:
                     return
                 if message.kind == START:
                     self._follower.cut(message.position)
+                    disk.remove_files(self.engine.place.received)  # an unfinished copy is no longer needed
                 elif message.kind == DATA and not self._append(message):
                     return
                 state = self._disk_state(message)
                 connection.send(Message(ACK, epoch, self.watchdog.purged, self._follower.end.position, state))
                 self._follower.publish(message.published)
-                if message.kind != BLOCKED:  # the time that this replica took is not the leader's silence
-                    self._last_heartbeat = epoch, clock.monotonic()
+                hear()  # the time that this replica took is not the leader's silence
 
     def _disk_state(self, message: Message) -> bytes:
         """Return the body of an ACK, after making room for the next segment if the leader asks for that."""
@@ -359,7 +369,7 @@ class ReplicationNode:
             else:
                 refusals = 0
             if refusals == MAX_REFUSED_CONNECTIONS:
-                self._dead_leader_epoch = epoch
+                self._leader_watch.dead_epoch = epoch
                 self._poll_now.set()
             if refusals == MAX_REFUSED_CONNECTIONS or self.ended.wait(MANAGE_SECONDS):
                 return
@@ -387,8 +397,8 @@ class ReplicationNode:
                     self.record, self.members = leader.record, leader.record.with_current_addresses(self.members)
                     self._record_etcd_contact()
             except EtcdUnavailableError as error:
-                self._etcd_outage.fail(error)
-                self._etcd_error = str(error)
+                self._etcd_error = self._etcd_error or str(error)  # the reasons alternate, and each would be logged
+                self._etcd_outage.fail(self._etcd_error)
                 if leader is not None and self.is_isolated:
                     leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
             except ConfigError as error:
@@ -421,16 +431,20 @@ class ReplicationNode:
             record.check_address(self.members[self.name])
             self.record, self.members = record, record.with_current_addresses(self.members)
             self._write_leader(host_of(record.leader))
-        if record.epoch != self._last_heartbeat[0]:
-            self._last_heartbeat = record.epoch, clock.monotonic()
-        with self._role_lock:  # not during a follower step
-            silence = clock.monotonic() - self._last_heartbeat[1]
-        is_gone = silence > LEADER_TIMEOUT or self._dead_leader_epoch == record.epoch or record.leader == self.copy
-        is_gone = is_gone or record.leader not in record.in_sync  # its host was replaced
-        if self.scrubber.damage or self.watchdog.problem:  # it leads only if no healthy replica does
-            is_gone = silence > TAKEOVER_BACKOFF
-        if is_gone and clock.monotonic() >= self._backoff_until:
+        if not self._is_due(record):
+            return
+        leader_first = sorted(self.others.values(), key=lambda one: one.name != host_of(record.leader))
+        statuses = {one.name: request_status(one, PRE_VOTE_TIMEOUT) for one in leader_first}  # it may take the longest
+        answers = {name: status.get("heard_epoch", 0) for name, status in statuses.items() if status}
+        if self._is_due(record) and self._leader_watch.wins(self.copy, record, answers, clock.monotonic()):
             self._take_over(record, found, floor)
+
+    def _is_due(self, record: LeadershipRecord) -> bool:
+        with self._role_lock:  # not during a follower step
+            now, watch = clock.monotonic(), self._leader_watch
+            is_due = watch.is_due(self.copy, record, now, LEADER_TIMEOUT) and now >= self._backoff_until
+            is_impaired = self.scrubber.damage or self.watchdog.problem  # it leads only if no healthy replica does
+            return is_due and (not is_impaired or watch.is_silent(now, TAKEOVER_BACKOFF))
 
     def _initialize_cluster(self, found: VersionedValue) -> None:
         """Initialize replication from the store of the first host in `--peers`. `Host` checked that no peer has one."""
@@ -532,13 +546,13 @@ class ReplicationNode:
         # If this fails, it is tried again: the old follower lacks this epoch's commits.
         self._follower = FollowerJournal(self.engine, self._record_progress)
         self.leader = None
-        self._last_heartbeat = leader.record.epoch, clock.monotonic()
+        self._leader_watch.expect(leader.record.epoch, clock.monotonic())
 
     # Forwarding
 
     def forward(self, envelope: ForwardedRequest) -> bytes | None:
         """Send a client's request to the leader; see `Replication.forward`."""
-        record, is_heard = self.record, clock.monotonic() - self._last_heartbeat[1] < REPLICA_TIMEOUT
+        record, is_heard = self.record, not self._leader_watch.is_silent(clock.monotonic(), REPLICA_TIMEOUT)
         leader = None if record is None else self.others.get(host_of(record.leader))
         if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
             return None
@@ -583,13 +597,16 @@ class ReplicationNode:
     @property
     def has_leader(self) -> bool:
         """Whether this host leads, or hears from the leader of the latest epoch that it knows."""
-        record, (epoch, heard_at) = self.record, self._last_heartbeat
+        record = self.record
         if self.leader is not None or record is None or self._session is None:
             return self.is_leading
-        return (
-            record.epoch == self.epoch == epoch != self._dead_leader_epoch
-            and clock.monotonic() - heard_at < LEADER_TIMEOUT
-        )
+        return record.epoch == self.epoch == self._heard_epoch()
+
+    def _heard_epoch(self) -> int:
+        """Return the answer to a pre-vote. A leader answers for itself."""
+        if (leader := self.leader) is None:
+            return self._leader_watch.heard_epoch(clock.monotonic(), LEADER_TIMEOUT)
+        return 0 if leader.ended or leader.is_blocked else leader.record.epoch
 
     def failure(self) -> str:
         """Return why this host is not healthy, whatever the others do, without names or addresses."""
@@ -625,6 +642,7 @@ class ReplicationNode:
             "store": self.engine.journal.store_id.hex(),
             "role": "leader" if self.is_leading else "follower" if leader is None else "taking over",
             "epoch": self.epoch,
+            "heard_epoch": self._heard_epoch(),
             "published": positions.published,
             "chain": positions.chain,
             "leader": "" if record is None else host_of(record.leader),
@@ -636,8 +654,9 @@ class ReplicationNode:
         }
 
 
-def refuse_if_incompatible(connection: ReplicationConnection, me: str, hello: Message) -> str:
-    """Refuse a leader whose versions are incompatible, and return why; empty if they are compatible."""
+def negotiate(connection: ReplicationConnection, me: str, hello: Message) -> str:
+    """Adapt a connection to its leader's versions. If they are incompatible, refuse it, and return why."""
+    connection.reports_progress = versions_in(hello.json).protocol >= PROGRESS_PROTOCOL
     problem = refusal(me, host_of(hello.json["leader"]), hello.json)
     if problem:
         connection.send(Message(REFUSED, body=json_body(versions=own_versions())))

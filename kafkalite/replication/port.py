@@ -15,6 +15,7 @@ from kafkalite.log import rarely
 from kafkalite.replication.connection import MAX_GREETING_BYTES, Message, ReplicationConnection, accept
 from kafkalite.replication.secret import Secret
 from kafkalite.system import descriptors
+from kafkalite.system.clock import Deadline
 
 MAX_UNAUTHENTICATED: Final = 16
 MAX_CLOSING: Final = 8
@@ -89,7 +90,7 @@ class Port:
                 try:
                     connection = accept(accepted, self._timeout, self._secret)
                     stack.callback(connection.close)
-                    greeting = connection.receive(MAX_GREETING_BYTES)
+                    greeting = _greeting(connection, Deadline(self._timeout))
                 finally:
                     with self._lock, duplicate:
                         self._unauthenticated.pop(duplicate, None)
@@ -99,3 +100,15 @@ class Port:
                 rarely.info("a connection to the replication port ended: %s", str(error))
             except Exception:  # noqa: BLE001  (a peer's message must end no more than its connection)
                 rarely.exception("a connection to the replication port failed")
+
+
+def _greeting(connection: ReplicationConnection, deadline: Deadline) -> Message:
+    """Receive the first message. Unlike later ones, it gets no more time for making progress."""
+
+    def check() -> None:
+        if deadline.passed():
+            raise TimeoutError("the peer's greeting is too slow")
+
+    connection.on_progress = check
+    greeting, connection.on_progress = connection.receive(MAX_GREETING_BYTES), None
+    return greeting

@@ -13,6 +13,8 @@ FLOOR: Final = "published"
 """A position that was published, and the chain there: a replica that lacks it may not lead."""
 MIN_IN_SYNC: Final = 2
 """Nothing is published while fewer replicas are in sync."""
+EPOCHS_AHEAD: Final = 1 << 20
+"""What a recovery adds: more epochs than a host can have started alone, and 1/2,048 of Kafka's leader epochs."""
 
 
 class LeadershipRecord(NamedTuple):

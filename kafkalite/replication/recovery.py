@@ -20,7 +20,7 @@ from kafkalite.replication.etcd import Etcd, EtcdUnavailableError, VersionedValu
 from kafkalite.replication.leader import REPLICA_TIMEOUT, new_term
 from kafkalite.replication.member import ClusterMember
 from kafkalite.replication.node import POLL_SECONDS
-from kafkalite.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
+from kafkalite.replication.record import EPOCHS_AHEAD, FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord
 from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions
 from kafkalite.system import clock
@@ -28,10 +28,6 @@ from kafkalite.system.clock import Deadline
 
 GREETING_TIMEOUT: Final = 10.0
 """Seconds for a host to learn of the new epoch from etcd, and to answer."""
-
-
-EPOCHS_AHEAD: Final = 1 << 20
-"""More epochs than a host can have started alone. Kafka's leader epoch has room for 2,048 times as many."""
 
 
 class _Tail(NamedTuple):

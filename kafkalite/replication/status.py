@@ -41,16 +41,16 @@ def request_cluster_status(address: str, secret: Secret | None = None) -> dict[s
     }
 
 
-def request_status(member: ClusterMember) -> dict[str, Any]:
+def request_status(member: ClusterMember, timeout: float = TIMEOUT) -> dict[str, Any]:
     """Return a host's status; empty if it does not respond."""
     try:
-        return _request_status(member)
+        return _request_status(member, timeout)
     except (OSError, ValueError):
         return {}
 
 
-def _request_status(member: ClusterMember) -> dict[str, Any]:
-    with contextlib.closing(connect(member.replication, TIMEOUT, member.secret)) as asked:
+def _request_status(member: ClusterMember, timeout: float = TIMEOUT) -> dict[str, Any]:
+    with contextlib.closing(connect(member.replication, timeout, member.secret)) as asked:
         asked.send(Message(STATUS))
         return dict(asked.receive().json)
 

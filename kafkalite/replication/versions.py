@@ -10,8 +10,10 @@ from typing import Any, Final, NamedTuple
 from kafkalite.storage.journal.superblock import FORMAT_VERSION
 from kafkalite.version import __version__
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 MIN_PROTOCOL: Final = 2
+PROGRESS_PROTOCOL: Final = 3
+"""The first protocol in which a leader accepts PROGRESS."""
 
 
 class HostVersions(NamedTuple):

@@ -37,6 +37,8 @@ from kafkalite.storage.recovery import sealed
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
+FLUSH_BYTES: Final = 8 << 20
+"""A larger commit is flushed in parts, so that a slow disk shows progress."""
 
 
 class _Part(NamedTuple):
@@ -52,7 +54,7 @@ class _Part(NamedTuple):
 
 
 class FollowerJournal:
-    """The tail of one replica. `on_progress` is called again and again during a long transaction."""
+    """The tail of one replica. `on_progress` is called again and again during a long call."""
 
     def __init__(self, engine: Engine, on_progress: Callable[[], object] = bool) -> None:
         self._on_progress = on_progress
@@ -137,8 +139,11 @@ class FollowerJournal:
         if parts:
             assert self._is_clean, "`cut` comes first after a failure"
             self._is_clean = False
-            self._journal.write(self.end.position, [memoryview(data)[start:]], len(data) - start)
-            self._journal.flush(self.end.position, self.end.position)
+            for at in range(start, len(data), FLUSH_BYTES):
+                piece = memoryview(data)[at : at + FLUSH_BYTES]
+                self._journal.write(self.end.position + at - start, [piece], len(piece))
+                self._journal.flush(self.end.position, self.end.position)
+                self._on_progress()
             self._add(parts)
             self._is_clean = True
 

@@ -12,15 +12,19 @@ published is on two of the current hosts, unless they lost their disks: the old 
 
 A read that a leader answers has all that was published when it began (rule 10).
 
+`TimedWorld` continues such a world with time, and checks progress instead (rule 12).
+
 Leaders and takeovers run the product's code, `kafkalite.replication.in_sync`. `broken` names a rule that the world
 breaks, mostly by changing what that code has decided: then it must come to harm, or the model would prove nothing.
 """
 
+import itertools
 import random
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kafkalite.replication.in_sync import FollowerProgress, InSync, after_takeover
+from kafkalite.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
+from kafkalite.replication.record import LeadershipRecord
 from kafkalite.storage.journal.segment import JournalEnd
 
 MIN_IN_SYNC = 2
@@ -114,6 +118,9 @@ class World:
         )  # fmt: skip
         (event,) = self.draw.choices([event for _, event in events], [weight for weight, _ in events])
         event(host, other)
+        self.check()
+
+    def check(self) -> None:
         for one in self.hosts:
             assert len(one.log) >= one.published, "a copy lost what it had published"
             if one.copy in self.record.in_sync and not self.is_forced:
@@ -238,11 +245,14 @@ class World:
 
     def take_over(self, host: Host, _: Host) -> None:
         """Whenever a copy thinks so: no rule depends on time."""
+        if self.draw.random() < self.calm or all(one.role != "leader" for one in self.hosts):
+            self.stand(host)
+
+    def stand(self, host: Host) -> None:
         record = self.record
         allowed = record.in_sync | {host.copy} if self.broken == "anybody may lead" else record.in_sync
         rest = after_takeover(host.copy, record.leader, sorted(allowed))
-        wants = self.draw.random() < self.calm or all(one.role != "leader" for one in self.hosts)
-        if host.role == "follower" and wants and rest is not None and record.epoch >= host.epoch:
+        if host.role == "follower" and rest is not None and record.epoch >= host.epoch:
             in_sync = frozenset(rest)
             host.session, host.role, host.revision = None, "candidate", self.revision
             self.ask(host, replace(record, epoch=record.epoch + 1, leader=host.copy, term=host.term, in_sync=in_sync))
@@ -366,3 +376,129 @@ class World:
         host.epoch, host.published = self.draw.choice((0, host.epoch)), 1
         if self.broken != "an older copy keeps its name":
             host.copy = f"{host.number}:{self.draw.random()}"
+
+
+TICK_SECONDS = 0.25
+REPLICA_TIMEOUT, LEADER_TIMEOUT = 2.0, 3.0
+COPY_SECONDS = 8.0
+"""How long a replica that is not in sync needs to catch up. It starts again with each new leader."""
+MAX_PAUSE_SECONDS = 15.0
+
+
+class TimedWorld(World):
+    """A world whose random faults have ended, except for broken links. Each host's clock has its own offset and rate.
+
+    If two hosts are connected, and one of them is in sync and reaches etcd, appends must resume in a bounded time.
+    """
+
+    def settle(self) -> bool:
+        """Break some links, and let time pass; return whether progress was required."""
+        draw, numbers = self.draw, range(len(self.hosts))
+        pairs, now = list(itertools.permutations(numbers, 2)), 0.0
+        self.connects = {pair for pair in pairs if draw.random() < 0.7}
+        """Who can connect to whom: a firewall may allow only one direction."""
+        if draw.random() < 0.5:
+            self.connects = {pair for pair in self.connects if pair[::-1] in self.connects}
+        self.reach_etcd = {number for number in numbers if draw.random() < 0.85}
+        self.watches = [LeaderWatch() for _ in numbers]
+        self.heard_at: dict[tuple[float, int, Copy], float] = {}
+        self.copying_since: dict[tuple[int, int], float] = {}
+        self.blocked: set[int] = set()
+        self.began: dict[tuple[float, int], float] = {}
+        rates = [draw.uniform(0.9, 1.1) for _ in numbers]
+        self.clock = lambda host: 1000 * host.number + rates[host.number] * now
+        self.requests, self.answers, self.acks = [], [], []
+        for host in self.hosts:
+            if host.role == "candidate":
+                host.restart(draw)
+        able = {host.number for host in self.hosts if host.copy in self.record.in_sync} & self.reach_etcd
+        if not any(first in able and (second, first) in self.connects for first, second in self.connects):
+            return False
+        limit = MAX_PAUSE_SECONDS + COPY_SECONDS * (len(self.record.in_sync) < len(self.hosts))
+        last_append = 0.0
+        while now < 3 * limit:
+            now += TICK_SECONDS
+            before = len(self.published)
+            for host in draw.sample(self.hosts, len(self.hosts)):
+                (self.lead if host.role == "leader" else self.watch)(host, now)
+                self.check()
+            if len(self.published) > before and self.published[-1][1] != "begins":
+                last_append = now
+            assert now - last_append < limit, "a connected majority accepts no appends"
+        return True
+
+    def call_etcd(self, host: Host) -> None:
+        """Answer a host's request, unless it does not reach etcd."""
+        while self.requests and host.number in self.reach_etcd:
+            revision, record, number, term = self.requests.pop()
+            if revision == self.revision:
+                self.record, self.revision = record, self.revision + 1
+            self.answers.append((number, term, record.nonce, self.record is record, self.record, self.revision))
+            self.an_answer_comes()
+        self.requests.clear()
+
+    def heard_epoch(self, host: Host) -> int:
+        if host.role == "leader":
+            return 0 if host.number in self.blocked else host.epoch
+        return self.watches[host.number].heard_epoch(self.clock(host), LEADER_TIMEOUT)
+
+    def watch(self, host: Host, _: float) -> None:
+        watch, now = self.watches[host.number], self.clock(host)
+        record = LeadershipRecord(self.record.epoch, self.record.leader, sorted(self.record.in_sync), "", "")
+        if host.number not in self.reach_etcd or not watch.is_due(host.copy, record, now, LEADER_TIMEOUT):
+            return
+        answers = {
+            str(one.number): self.heard_epoch(one) for one in self.hosts if (host.number, one.number) in self.connects
+        }
+        if self.broken == "takes over without an answer":
+            answers.setdefault("nobody", 0)
+        if self.broken == "ignores a host that hears the leader":
+            answers = dict.fromkeys(answers, 0)
+        if watch.wins(host.copy, record, answers, now):
+            self.stand(host)
+            self.call_etcd(host)
+
+    def lead(self, host: Host, now: float) -> None:
+        began = self.began.setdefault((host.term, host.epoch), now)
+        if host.number in self.reach_etcd and self.record.epoch > host.epoch:
+            host.restart(self.draw)
+            return
+        if host.published == len(host.log):
+            self.append(host, host)
+        for other in self.hosts:
+            if (
+                (host.number, other.number) in self.connects
+                and host.role == "leader"
+                and self.replicate(host, other, now)
+            ):
+                self.heard_at[host.term, host.epoch, other.copy] = now
+        if host.role != "leader" or host.record is None:
+            return
+        rules = host.rules
+        silence = {copy: now - self.heard_at.get((host.term, host.epoch, copy), began) for copy in rules.waits_for}
+        late = [copy for copy, seconds in silence.items() if seconds > REPLICA_TIMEOUT and copy != host.copy]
+        caught_up = [one.copy for one in self.hosts if self.heard_at.get((host.term, host.epoch, one.copy)) == now]
+        wanted = rules.propose(caught_up, late)
+        self.blocked.discard(host.number)
+        if wanted is not None:
+            self.ask(host, replace(host.record, in_sync=frozenset(wanted)))
+            self.call_etcd(host)
+            if late and host.number not in self.reach_etcd and self.broken != "a blocked leader counts as heard":
+                self.blocked.add(host.number)
+        self.publish(host, host)
+
+    def replicate(self, host: Host, other: Host, now: float) -> bool:
+        """Send a follower the journal, or a part of a copy; return whether it has acknowledged all of it."""
+        if other.session is None or other.session[:2] != (host.number, host.term) or other.epoch != host.epoch:
+            self.meet(host, other)
+        if other.role != "follower" or other.epoch != host.epoch or other.session is None:
+            return False
+        if host.number not in self.blocked:
+            self.watches[other.number].hear(host.epoch, self.clock(other))
+        if other.copy not in self.record.in_sync and len(other.log) < host.published:
+            if now - self.copying_since.setdefault((host.epoch, other.number), now) < COPY_SECONDS:
+                return False
+        for _ in host.log:
+            self.follow(other, other)
+            self.an_ack_comes()
+        return True

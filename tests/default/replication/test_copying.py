@@ -1,58 +1,175 @@
 """A copy of a whole store, on its way to another host."""
 
+import contextlib
 import io
 import random
-import socket
-import tarfile
-import threading
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError, StoreFullError
 from kafkalite.replication import copying
+from kafkalite.replication.connection import Message
 from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.place import place_at
+from kafkalite.system import disk
 from tests.conftest import OpenStore
 
+SEGMENT_BYTES = segment.FIRST_SIZE
 
-def test_a_copy_is_sent_from_the_journal_itself(tmp_path: Path, open_store: OpenStore) -> None:
-    """A large store would not fit on the leader's disk twice, and the host would not wait until it was copied there."""
-    (tmp_path / "a").mkdir()
-    store = open_store(tmp_path / "a" / "store", create=True)
-    topic = store.topic("t")
-    topic.append(random.randbytes(segment.FIRST_SIZE))
-    topic.append(random.randbytes(2 * segment.FIRST_SIZE))
-    topic.delete_records({0: 1})  # so one of the segments has only a header
-    topic.append(b"last")
-    (tmp_path / "b" / "lost+found").mkdir(parents=True)
-    leader, host = socket.socketpair()
-    with host, leader:
-        sending = threading.Thread(target=copying.send, args=(engine_of(store), leader))
-        sending.start()
-        host.recv(1, socket.MSG_PEEK)  # it has begun
-        assert [one.name for one in (tmp_path / "a").iterdir()] == ["store"]
-        copying.receive(host, tmp_path / "b", 1)
-        sending.join()
-    assert (tmp_path / "b" / "lost+found").is_dir()
-    with kafkalite.connect(tmp_path / "b") as copy:
-        assert [(one.offset, one.value) for one in copy.topic("t").read()] == [
-            (one.offset, one.value) for one in topic.read()
-        ]
+
+class Wire:
+    """Both ends of a connection. It calls a function before each write, and breaks after `limit` bytes are read."""
+
+    def __init__(self, meanwhile: Callable[[], object] = lambda: None, limit: int | None = None) -> None:
+        self.socket, self.receive, self.disconnect = Mock(), Mock(), Mock()
+        self.sent = io.BytesIO()
+        self._meanwhile, self._limit = meanwhile, limit
+
+    def send(self, message: Message) -> None:
+        self._message = message
+
+    def write(self, data: bytes) -> None:
+        self._meanwhile()
+        self.sent.write(data)
+
+    def read(self, size: int) -> bytes:
+        if not (data := self.sent.read(size)):
+            raise ConnectionError("the peer closed the connection")
+        return data
+
+    def deliver(self: Any, target: Path, **options: bool) -> None:
+        self.sent.truncate(self._limit)
+        self.sent.seek(0)
+        copying.receive(self, place_at(target, is_directory=True), self._message, **options)
+
+
+def transfer(
+    store: kafkalite.Store, target: Path, wire: Any = None, *, leader_allows: bool = False, **options: bool
+) -> int:
+    """Copy a store as a leader and a host do; return the bytes sent."""
+    wire = wire or Wire()
+    copying.send(
+        engine_of(store), wire, 1, copying.offer(place_at(target, is_directory=True)), may_discard=leader_allows
+    )
+    wire.deliver(target, **options)
+    return len(wire.sent.getvalue())
+
+
+def assert_is_copy(path: Path, store: kafkalite.Store) -> None:
+    with kafkalite.connect(path, create=False) as copy:
+        found, expected = ([(one.offset, one.value) for one in each.topic("t").read()] for each in (copy, store))
+        is_equal = found == expected
+        assert is_equal
         assert copy.check().ok
+    assert not [one.name for one in path.parent.glob(f"{path.name}-*")]
 
 
-def test_a_copy_that_ends_early_is_a_lost_connection(tmp_path: Path) -> None:
-    """The host waits for the next leader. Any other error would end it."""
-    stream = io.BytesIO()
-    with tarfile.open(fileobj=stream, mode="w|") as archive:
-        member = tarfile.TarInfo("1.segment")
-        member.size = 10_000
-        archive.addfile(member, io.BytesIO(bytes(member.size)))
-    leader, host = socket.socketpair()
-    with host:
-        with leader:
-            leader.sendall(stream.getvalue()[:3000])
-        with pytest.raises(ConnectionError, match="incomplete"):
-            copying.receive(host, tmp_path / "store", 1)
-    assert not list(tmp_path.iterdir())  # what it left would be as large as the store
+@pytest.fixture
+def store(tmp_path: Path, open_store: OpenStore) -> kafkalite.Store:
+    """A store with one record in each of eight segments."""
+    (tmp_path / "a").mkdir()
+    store = open_store(f"{tmp_path}/a/store/", segment_bytes=SEGMENT_BYTES)
+    for _ in range(8):
+        store.topic("t").append(random.randbytes(SEGMENT_BYTES * 9 // 10))
+    return store
+
+
+def test_a_copy_is_sent_from_the_journal_itself(tmp_path: Path, store: kafkalite.Store) -> None:
+    """A large store would not fit on the leader's disk twice, and the host would not wait until it was copied there."""
+    store.topic("t").append(random.randbytes(SEGMENT_BYTES))
+    store.topic("t").delete_records({0: 1})
+    (tmp_path / "b" / "lost+found").mkdir(parents=True)
+    seen: set[str] = set()
+    transfer(store, tmp_path / "b", Wire(lambda: seen.update(one.name for one in (tmp_path / "a").iterdir())))
+    assert seen == {"store"}
+    assert (tmp_path / "b" / "lost+found").is_dir()
+    assert_is_copy(tmp_path / "b", store)
+
+
+def interrupt(store: kafkalite.Store, target: Path, limit: int, **options: bool) -> None:
+    """The host waits for the next attempt. Any other error would discard what it has received."""
+    with pytest.raises(ConnectionError, match="incomplete"):
+        transfer(store, target, Wire(limit=limit), **options)
+
+
+@pytest.fixture
+def small_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copying, "CHUNK_BYTES", 512)
+
+
+@pytest.mark.usefixtures("small_reads")
+def test_a_copy_resumes_by_whole_segments(tmp_path: Path, store: kafkalite.Store) -> None:
+    for _ in range(3):
+        interrupt(store, tmp_path / "b", 5 * SEGMENT_BYTES // 2)
+        store.topic("t").append(b"meanwhile")
+    assert transfer(store, tmp_path / "b") < 5 * SEGMENT_BYTES // 2
+    assert_is_copy(tmp_path / "b", store)
+
+
+@pytest.mark.usefixtures("small_reads")
+def test_a_copy_that_breaks_between_two_segments_resumes_too(tmp_path: Path, store: kafkalite.Store) -> None:
+    """A tar archive may end there."""
+    transfer(store, tmp_path / "whole", wire := Wire())
+    interrupt(store, tmp_path / "b", wire.sent.getvalue().index(segment.file_name(8).encode()))
+    assert transfer(store, tmp_path / "b") < SEGMENT_BYTES
+    assert_is_copy(tmp_path / "b", store)
+
+
+def test_a_resumed_copy_has_no_segment_that_was_freed_meanwhile(tmp_path: Path, store: kafkalite.Store) -> None:
+    """The next segment has a link by then, which the host lacks."""
+    interrupt(store, tmp_path / "b", 6 * SEGMENT_BYTES)
+    store.topic("t").delete_records({0: 3})
+    store.compact()
+    assert transfer(store, tmp_path / "b") < 3 * SEGMENT_BYTES
+    assert not (tmp_path / "b" / segment.file_name(2)).exists()
+    assert_is_copy(tmp_path / "b", store)
+
+
+def test_a_copy_from_another_store_restarts(tmp_path: Path, store: kafkalite.Store, open_store: OpenStore) -> None:
+    other = open_store(f"{tmp_path}/other/", segment_bytes=SEGMENT_BYTES)
+    for _ in range(8):
+        other.topic("t").append(random.randbytes(SEGMENT_BYTES * 9 // 10))
+    interrupt(other, tmp_path / "b", 6 * SEGMENT_BYTES)
+    transfer(store, tmp_path / "b")
+    assert_is_copy(tmp_path / "b", store)
+
+
+def test_a_damaged_part_of_a_copy_is_not_offered_again(tmp_path: Path, store: kafkalite.Store) -> None:
+    interrupt(store, tmp_path / "b", 6 * SEGMENT_BYTES)
+    with (tmp_path / "b-received" / segment.file_name(2)).open("r+b") as file:
+        file.seek(5000)
+        file.write(bytes(8))
+    with pytest.raises(CorruptRecordError):
+        transfer(store, tmp_path / "b")
+    transfer(store, tmp_path / "b")
+    assert_is_copy(tmp_path / "b", store)
+
+
+@pytest.mark.parametrize(
+    ("free", "leader_allows", "host_allows", "is_discarded"),
+    [(0.5, True, True, True), (0.5, False, True, False), (0.5, True, False, False), (3, True, True, False)],
+)
+def test_the_old_store_is_discarded_only_if_that_is_needed_and_allowed(
+    tmp_path: Path, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, free: float, *, leader_allows: bool,
+    host_allows: bool, is_discarded: bool,
+) -> None:  # fmt: skip
+    target = tmp_path / "b"
+    transfer(store, target)
+    target.chmod(0o750)
+    (target / "lost+found").mkdir()
+    with (
+        monkeypatch.context() as patched,
+        contextlib.suppress(ConnectionError if is_discarded or free > 2 else StoreFullError),
+    ):
+        patched.setattr(disk, "free_bytes", lambda _: int(free * engine_of(store).space.used_bytes()))
+        transfer(store, target, Wire(limit=4 * SEGMENT_BYTES), leader_allows=leader_allows, may_discard=host_allows)
+    assert any(target.glob("*.segment")) != is_discarded
+    transfer(store, target)
+    assert_is_copy(target, store)
+    assert (target / "lost+found").is_dir()

@@ -1,6 +1,7 @@
 """The rules of the in-sync replicas at their boundaries. `model` runs them together, in random order."""
 
-from kafkalite.replication.in_sync import FollowerProgress, InSync, after_takeover
+from kafkalite.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
+from kafkalite.replication.record import LeadershipRecord
 from kafkalite.storage.journal.segment import JournalEnd
 
 END = JournalEnd(20, 0)
@@ -64,3 +65,60 @@ def test_only_an_in_sync_replica_takes_over() -> None:
     assert after_takeover("b", "a", ["a", "b"]) == ["a", "b"]
     assert after_takeover("b", "a", ["a", "b", "c"]) == ["b", "c"]
     assert after_takeover("a", "a", ["a", "b", "c"]) == ["a", "b", "c"]
+
+
+def test_a_host_discards_its_store_only_if_it_is_not_waited_for_and_two_intact_replicas_are_in_sync() -> None:
+    assert leader("ab").may_discard("c", intact="ab")
+    assert not leader("abc").may_discard("c", intact="ab")
+    assert not leader("ab").may_discard("c", intact="ac")
+    assert not leader("a").may_discard("c", intact="ab")
+    rules = leader("ab", c=19)
+    rules.propose("c", late=[])  # a request to add it may follow
+    assert not rules.may_discard("c", intact="ab")
+
+
+RECORD = LeadershipRecord(7, "a", ["a", "b"], "", "")
+
+
+def test_a_pre_vote_is_due_for_an_in_sync_replica_whose_leader_is_silent_or_dead() -> None:
+    watch = LeaderWatch()
+    assert [watch.is_due("b", RECORD, now, 3) for now in (100, 103, 104)] == [False, False, True]
+    assert not watch.is_due("c", RECORD, 104, 3)
+    watch.hear(6, 104)  # a deposed leader
+    assert watch.is_due("b", RECORD, 104, 3)
+    watch.hear(7, 104)
+    assert not watch.is_due("b", RECORD, 105, 3)
+    watch.dead_epoch = 7
+    assert watch.is_due("b", RECORD, 105, 3)
+    watch.hear(7, 105)  # a firewall refused the connections
+    assert not watch.is_due("b", RECORD, 105, 3)
+
+
+def test_a_host_vouches_only_for_a_leader_that_it_has_heard() -> None:
+    watch = LeaderWatch()
+    watch.expect(7, 100)
+    assert not watch.heard_epoch(100, 3)
+    watch.hear(7, 100)
+    assert [watch.heard_epoch(now, 3) for now in (102, 103)] == [7, 0]
+    watch.dead_epoch = 7
+    assert not watch.heard_epoch(100, 3)
+
+
+def test_a_pre_vote_needs_an_answer_and_no_follower_that_hears_the_leader() -> None:
+    cases: list[dict[str, int]] = [{}, {"c": 7}, {"c": 8}, {"a": 0, "c": 7}, {"c": 0}, {"c": 6}, {"a": 0}]
+    assert [LeaderWatch().wins("b", RECORD, one, 0) for one in cases] == [False] * 4 + [True] * 3
+
+
+def test_a_leader_that_answers_only_for_itself_gets_one_more_timeout() -> None:
+    watch = LeaderWatch()
+    for now in (100, 200):
+        watch.hear(7, now - 4)
+        assert not watch.wins("b", RECORD, {"a": 7, "c": 0}, now)
+        assert [watch.is_due("b", RECORD, now + later, 3) for later in (3, 4)] == [False, True]
+        assert watch.wins("b", RECORD, {"a": 7, "c": 0}, now + 4)
+
+
+def test_nobody_can_vouch_for_a_leader_that_has_restarted_or_was_replaced() -> None:
+    for copy, record in ("a", RECORD), ("b", RECORD._replace(in_sync=["b", "c"])):
+        assert LeaderWatch().is_due(copy, record, 0, 3)
+        assert LeaderWatch().wins(copy, record, {"c": 7}, 0)

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import logging
 import random
 import socket
 import threading
@@ -27,6 +28,7 @@ from kafkalite.replication.connection import (
     MAGIC,
     MAX_BYTES,
     PING,
+    PROGRESS,
     REFUSED,
     STALLED,
     STATUS,
@@ -38,6 +40,7 @@ from kafkalite.replication.connection import (
 )
 from kafkalite.replication.etcd import EtcdUnavailableError, VersionedValue
 from kafkalite.replication.host import _brokers
+from kafkalite.replication.leader import Leader
 from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.node import ReplicationNode
 from kafkalite.replication.record import LeadershipRecord
@@ -78,7 +81,7 @@ def listening() -> Mock:
     return listening
 
 
-def _raise(error: OSError) -> None:
+def _raise(error: Exception) -> None:
     raise error
 
 
@@ -267,7 +270,7 @@ def test_a_disconnected_leader_is_probed_until_it_reconnects_or_is_dead(
     monkeypatch.setattr(node_module, "connect", Mock(side_effect=reconnect_afterward()))
     node._session = Mock()
     node._probe_leader("b", 4)
-    assert node._dead_leader_epoch == (4 if is_dead else 0)
+    assert node._leader_watch.dead_epoch == (4 if is_dead else 0)
 
 
 def test_a_slow_follower_step_does_not_count_toward_the_leader_timeout(
@@ -278,7 +281,7 @@ def test_a_slow_follower_step_does_not_count_toward_the_leader_timeout(
     monkeypatch.setattr(FollowerJournal, "publish", lambda *_: manual_clock.jump(HOUR))
     with pytest.raises(ConnectionError):
         node._follow(leader, 1)
-    assert clock.monotonic() - node._last_heartbeat[1] < node_module.LEADER_TIMEOUT
+    assert not node._leader_watch.is_silent(clock.monotonic(), node_module.LEADER_TIMEOUT)
 
 
 def test_a_refused_backup_shows_in_the_status_and_fails_no_health_check(node: ReplicationNode) -> None:
@@ -418,6 +421,7 @@ def test_a_replica_that_is_not_in_sync_does_not_take_over(node: ReplicationNode,
 def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[ReplicationConnection]]:
     """The connections of `b` and `c` to this leader. They have its journal, and it is open."""
     monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", HOUR)
+    monkeypatch.setattr(leader_module, "IDLE_TIMEOUT", HOUR)
     with contextlib.ExitStack() as stack:
         ports = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "bc"}
         moved = {name: ClusterMember(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
@@ -519,3 +523,52 @@ def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(
     acknowledge(node, first)
     until(lambda: node.leader is None)
     assert leader.ended == "its disk is full"
+
+
+def test_an_outage_of_etcd_logs_one_line(node: ReplicationNode, etcd: Mock, caplog: pytest.LogCaptureFixture) -> None:
+    until(lambda: node._etcd_error)
+    reasons = [EtcdUnavailableError(reason) for reason in ("timed out", "refused", "no leader")]
+    etcd.get.side_effect = lambda *_: _raise(reasons.pop() if reasons else EtcdUnavailableError())
+    until(lambda: not reasons)
+    records = [one for when in ("setup", "call") for one in caplog.get_records(when) if one.levelno >= logging.INFO]
+    assert [(one.levelname, one.exc_info) for one in records] == [("WARNING", None)]
+
+
+def report_progress(leader: Leader, follower: ReplicationConnection) -> None:
+    before = leader.progress_at
+    follower.send(Message(PROGRESS))
+    until(lambda: leader.progress_at > before)
+
+
+@pytest.mark.parametrize("trickles", [False, True])
+def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trickles(
+    node: ReplicationNode, store: Store, followers: list[ReplicationConnection], manual_clock: ManualClock,
+    monkeypatch: pytest.MonkeyPatch, *, trickles: bool,
+) -> None:  # fmt: skip
+    monkeypatch.setattr(leader_module, "CONFIRM_TIMEOUT", HOUR)
+    monkeypatch.setattr(node_module, "ISOLATION_SECONDS", 100 * HOUR)
+    leader, (first, second) = node.leader, followers
+    assert leader is not None
+    until(lambda: len(leader.record.in_sync) == 3)
+    before = leader.rules.end.position
+    with ThreadPoolExecutor() as pool:
+        commit = pool.submit(store.topic, "t")
+        until(lambda: leader.rules.end.position > before)
+        for one in followers:
+            while one.receive().kind != DATA:
+                one.send(Message(ACK, 2, position=before))
+        done = Message(ACK, 2, position=leader.rules.end.position)
+        if trickles:
+            first.send(done)
+            until(lambda: leader.peers[0].acknowledged > before)
+        for _ in range(3):
+            manual_clock.jump(HOUR / 2)
+            for one in followers:
+                report_progress(leader, one)
+        if not trickles:
+            assert not commit.done()
+            first.send(done)
+            second.send(done)
+        commit.result(60)
+    assert leader.record.in_sync == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
+    assert not leader.ended

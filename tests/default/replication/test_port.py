@@ -2,10 +2,11 @@
 
 import contextlib
 import socket
+import threading
 
-from kafkalite.replication.connection import STATUS, Message, ReplicationConnection, connect
+from kafkalite.replication.connection import HEAD, MAGIC, STATUS, Message, ReplicationConnection, connect
 from kafkalite.replication.port import MAX_UNAUTHENTICATED, Port
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 
 
 def echo(connection: ReplicationConnection, greeting: Message) -> None:
@@ -37,3 +38,22 @@ def test_unauthenticated_connections_evict_each_other_and_no_host() -> None:
         assert is_answered(early)
         port.close()
         assert strangers[-1].socket.recv(1) == b""
+
+
+def test_a_greeting_gets_no_more_time_for_making_progress(manual_clock: ManualClock) -> None:
+    listening, is_served = socket.create_server(("127.0.0.1", 0)), threading.Event()
+    with (
+        contextlib.closing(Port(listening, None, 3600, lambda *_: is_served.set())) as port,
+        socket.create_connection(listening.getsockname(), 60) as slow,
+    ):
+        slow.sendall(HEAD.pack(MAGIC, STATUS, 0, 0, 0, 4096))
+        until(lambda: port._unauthenticated)
+
+        def is_closed() -> bool:
+            manual_clock.jump(3000)
+            with contextlib.suppress(OSError):
+                slow.send(b" ")
+            return not port._unauthenticated
+
+        until(is_closed)
+        assert not is_served.is_set()

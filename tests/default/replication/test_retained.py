@@ -1,7 +1,6 @@
 """Copies and scans beside the cleaner: no append waits for them, and they are right or fail."""
 
 import contextlib
-import io
 import random
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +21,7 @@ from kafkalite.storage.repair import check
 from kafkalite.system import disk
 from kafkalite.system.locks import SegmentLocks
 from tests.conftest import OpenStore
+from tests.default.replication.test_copying import Wire, transfer
 
 pytestmark = pytest.mark.slow
 
@@ -88,33 +88,12 @@ def once(action: Action) -> Callable[..., object]:
     return lambda *_: pending and pending.pop()()
 
 
-class Wire(io.BytesIO):
-    """Both ends of a connection. It calls a function before each write."""
-
-    def __init__(self, meanwhile: Action) -> None:
-        super().__init__()
-        self._meanwhile = meanwhile
-
-    def settimeout(self, _: float) -> None:
-        pass
-
-    def makefile(self, _: str) -> Any:
-        self.seek(0)
-        return contextlib.nullcontext(self)
-
-    def write(self, data: Any) -> int:
-        self._meanwhile()
-        return super().write(data)
-
-
 def back_up(work: Workload, target: Path, meanwhile: Action) -> None:
     work.store.backup(target, progress=lambda *_: meanwhile())
 
 
 def replicate(work: Workload, target: Path, meanwhile: Action) -> None:
-    wire: Any = Wire(meanwhile)
-    copying.send(work.engine, wire)
-    copying.receive(wire, target, 1)
+    transfer(work.store, target, Wire(meanwhile))
 
 
 def verify(work: Workload, _: Path, meanwhile: Action) -> None:
@@ -227,9 +206,11 @@ def test_repeated_evictions_are_an_error(work: Workload, tmp_path: Path, copy: A
 def test_a_host_refuses_an_evicted_copy(work: Workload, tmp_path: Path) -> None:
     wire: Any = Wire(once(work.overrun))
     with pytest.raises(retained.EvictedError):
-        copying.send(work.engine, wire)
+        copying.send(work.engine, wire, 1)
     with pytest.raises(ConnectionError, match="incomplete"):
-        copying.receive(wire, tmp_path / "copy", 1)
+        wire.deliver(tmp_path / "copy")
+    transfer(work.store, tmp_path / "copy")
+    assert_equal(tmp_path / "copy", work.model)
 
 
 def test_a_replica_that_catches_up_retains_only_what_it_lacks(work: Workload) -> None:

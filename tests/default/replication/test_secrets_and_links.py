@@ -1,20 +1,17 @@
 """What a host is given may contain a secret, and what lies beside its store may be a link."""
 
 import shutil
-import socket
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, StoreLocationError
-from kafkalite.replication import copying
 from kafkalite.replication.etcd import existing_etcd
 from kafkalite.replication.etcd_process import EtcdProcess
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import BEGIN, Secret
 from tests.conftest import OpenStore
+from tests.default.replication.test_copying import transfer
 from tests.kit.cluster import free_ports
 from tests.kit.table import for_each
 
@@ -59,9 +56,6 @@ def test_a_copy_is_not_received_through_a_link(tmp_path: Path, open_store: OpenS
     (other / "file").touch()
     for name in ("b-received", "b-replaced"):
         (tmp_path / name).symlink_to(other)
-    leader, host = socket.socketpair()
-    with host, leader, ThreadPoolExecutor() as pool:
-        pool.submit(copying.send, engine_of(open_store(tmp_path / "a")), leader)
-        copying.receive(host, tmp_path / "b", 1)
+    transfer(open_store(tmp_path / "a"), tmp_path / "b")
     assert [one.name for one in other.iterdir()] == ["file"]
     assert sorted(one.name for one in tmp_path.iterdir()) == ["a", "b", "other"]

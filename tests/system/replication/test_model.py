@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.default.replication.test_model import harm
+from tests.default.replication.test_model import harm, stalls
 
 
 @pytest.mark.parametrize(
@@ -37,3 +37,10 @@ def test_a_broken_rule_does_harm(rule: str) -> None:
 )
 def test_a_broken_rule_does_harm_in_its_scenario(rule: str, scenario: str, how: str) -> None:
     assert how in harm(rule, 10_000, [scenario])
+
+
+@pytest.mark.parametrize(
+    "rule", ["ignores a host that hears the leader", "takes over without an answer", "a blocked leader counts as heard"]
+)
+def test_a_broken_rule_of_the_pre_vote_stalls_appends(rule: str) -> None:
+    assert stalls(rule, 300)[1]

@@ -1,0 +1,65 @@
+"""A connection's timeout is the time without progress, and a follower reports its progress."""
+
+import contextlib
+import random
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
+
+import pytest
+
+from kafkalite.replication.connection import ACK, DATA, HELLO, PROGRESS, Message, ReplicationConnection, json_body
+from kafkalite.replication.node import negotiate
+from kafkalite.replication.versions import own_versions
+from tests.kit.manual_clock import ManualClock, until
+
+Pair = tuple[ReplicationConnection, ReplicationConnection]
+LARGE = 32 << 20
+"""More than the sockets buffer."""
+
+
+@pytest.fixture
+def pair() -> Iterator[Pair]:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as port,
+        socket.create_connection(port.getsockname()) as leader,
+        port.accept()[0] as follower,
+    ):
+        yield ReplicationConnection(leader, 60), ReplicationConnection(follower, 60)
+
+
+def test_a_sender_hears_progress_while_its_buffer_is_full(pair: Pair) -> None:
+    (leader, follower), body = pair, random.randbytes(LARGE)
+    leader.on_progress = heard = Mock()
+    with ThreadPoolExecutor() as pool:
+        sending = pool.submit(leader.send, Message(DATA, body=body))
+        follower.send(Message(PROGRESS))
+        until(lambda: heard.called)
+        assert not sending.done()
+        is_equal = follower.receive().body == body
+    follower.send(Message(PROGRESS))
+    follower.send(Message(ACK))
+    assert (is_equal, leader.receive().kind, heard.call_count >= 2) == (True, ACK, True)
+
+
+def test_a_sender_times_out_if_nothing_is_received(pair: Pair) -> None:
+    pair[0].socket.settimeout(0.01)
+    with pytest.raises(TimeoutError):
+        pair[0].send(Message(DATA, body=bytes(LARGE)))
+
+
+@pytest.mark.parametrize(("protocol", "first_answer"), [(2, ACK), (3, PROGRESS)])
+def test_a_long_message_is_reported_only_to_a_leader_that_knows_progress(
+    pair: Pair, manual_clock: ManualClock, protocol: int, first_answer: bytes
+) -> None:
+    leader, follower = pair
+    hello = Message(HELLO, body=json_body(leader="a:1", versions=own_versions() | {"protocol": protocol}))
+    assert not negotiate(follower, "b", hello)
+    manual_clock.jump(1)
+    leader.socket.sendall(b"a part")
+    follower.on_progress = heard = Mock()
+    assert (follower.read(100), heard.call_count) == (b"a part", 1)
+    follower.send(Message(ACK))
+    with contextlib.closing(leader):
+        assert leader.receive().kind == first_answer
