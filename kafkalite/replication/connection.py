@@ -111,7 +111,7 @@ class ReplicationConnection:
                 if not ready:
                     raise TimeoutError("the peer receives nothing")
                 if not ready[0][1] & selectors.EVENT_READ:
-                    rest = rest[self.socket.send(rest) :]
+                    rest = rest[self.socket.send(rest[:SEND_BYTES]) :]  # TLS would send all of it in one timeout
                 elif self._receive(0).kind != PROGRESS:
                     raise ConnectionError("the peer answered a message that it has not received")
 

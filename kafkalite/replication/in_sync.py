@@ -83,9 +83,8 @@ class InSync:
                 self.waits_for.add(copy)
                 if position >= max(self.published.position, self.initial_end.position):
                     wanted.append(copy)
-        for copy in [copy for copy in wanted if copy in late]:
-            if len(wanted) > MIN_IN_SYNC:
-                wanted.remove(copy)
+        if len(rest := [copy for copy in wanted if copy not in late]) >= MIN_IN_SYNC:
+            wanted = rest  # otherwise this leader may be the one that is cut off, and all should be able to take over
         is_held_up = any(copy in late for copy in self.waits_for - set(wanted))  # only a write ends that wait
         return wanted if is_held_up or wanted != list(self.in_sync) else None
 
@@ -110,18 +109,28 @@ class LeaderWatch:
         self.epoch = 0
         self.dead_epoch = 0
         """The epoch whose leader's port refuses connections."""
-        self._heard_at = self._silent_since = -math.inf
+        self._heard_at = self._silent_since = self._bytes_at = self._counts_from = -math.inf
         self._is_postponed = False
 
     def expect(self, epoch: int, now: float) -> None:
         """Begin to wait for the leader of an epoch."""
         self.epoch, self._heard_at, self._silent_since, self._is_postponed = epoch, -math.inf, now, False
 
-    def hear(self, epoch: int, now: float) -> None:
-        """Record bytes from a leader, unless it says that it needs etcd and cannot reach it."""
-        if epoch >= self.epoch:
-            self.epoch, self._heard_at, self._silent_since, self._is_postponed = epoch, now, now, False
-            self.dead_epoch = 0
+    def hear(self, epoch: int, now: float, timeout: float = math.inf) -> None:
+        """Record bytes from a leader, unless it says that it needs etcd and cannot reach it.
+
+        After a gap of half the timeout, they count only once they have kept arriving for as long. A leader whose link
+        flaps is heard now and then, but commits nothing.
+        """
+        if epoch < self.epoch:
+            return
+        if epoch > self.epoch or self._heard_at == -math.inf:
+            self._counts_from = now
+        elif now - self._bytes_at > timeout / 2:
+            self._counts_from = now + timeout / 2
+        self.epoch, self.dead_epoch, self._bytes_at = epoch, 0, now
+        if now >= self._counts_from:
+            self._heard_at, self._silent_since, self._is_postponed = now, now, False
 
     def heard_epoch(self, now: float, timeout: float) -> int:
         """Return the answer to a pre-vote: the epoch whose leader this host hears, or 0."""

@@ -43,6 +43,7 @@ code of `in_sync`; keep the rest in step with it.
 
 import contextlib
 import hmac
+import math
 import socket
 import threading
 from collections.abc import Callable, Mapping
@@ -297,10 +298,10 @@ class ReplicationNode:
         return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
 
     def _follow(self, connection: ReplicationConnection, epoch: int) -> None:
-        def hear() -> None:
+        def hear(*, was_waiting: bool = True) -> None:
             self._contact_at = clock.monotonic()
             if not is_blocked:
-                self._leader_watch.hear(epoch, self._contact_at)
+                self._leader_watch.hear(epoch, self._contact_at, LEADER_TIMEOUT if was_waiting else math.inf)
 
         is_blocked, connection.on_progress = False, hear
         while True:
@@ -328,7 +329,7 @@ class ReplicationNode:
                 state = self._disk_state(message)
                 connection.send(Message(ACK, epoch, self.watchdog.purged, self._follower.end.position, state))
                 self._follower.publish(message.published)
-                hear()  # the time that this replica took is not the leader's silence
+                hear(was_waiting=False)  # the time that this replica took is not the leader's silence
 
     def _disk_state(self, message: Message) -> bytes:
         """Return the body of an ACK, after making room for the next segment if the leader asks for that."""

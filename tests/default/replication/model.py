@@ -397,12 +397,14 @@ class TimedWorld(World):
         pairs, now = list(itertools.permutations(numbers, 2)), 0.0
         self.connects = {pair for pair in pairs if draw.random() < 0.7}
         """Who can connect to whom: a firewall may allow only one direction."""
-        if draw.random() < 0.5:
-            self.connects = {pair for pair in self.connects if pair[::-1] in self.connects}
+        if draw.random() < 0.5:  # one broken link, or one host that is cut off
+            broken = draw.sample(numbers, draw.randint(1, 2))
+            self.connects = {pair for pair in pairs if not set(broken) <= set(pair)}
         self.reach_etcd = {number for number in numbers if draw.random() < 0.85}
         self.watches = [LeaderWatch() for _ in numbers]
         self.heard_at: dict[tuple[float, int, Copy], float] = {}
         self.copying_since: dict[tuple[int, int], float] = {}
+        self.need_copy = {host.number for host in self.hosts if host.copy not in self.record.in_sync}
         self.blocked: set[int] = set()
         self.began: dict[tuple[float, int], float] = {}
         rates = [draw.uniform(0.9, 1.1) for _ in numbers]
@@ -414,9 +416,9 @@ class TimedWorld(World):
         able = {host.number for host in self.hosts if host.copy in self.record.in_sync} & self.reach_etcd
         if not any(first in able and (second, first) in self.connects for first, second in self.connects):
             return False
-        limit = MAX_PAUSE_SECONDS + COPY_SECONDS * (len(self.record.in_sync) < len(self.hosts))
+        limit = MAX_PAUSE_SECONDS + COPY_SECONDS * len(self.need_copy)
         last_append = 0.0
-        while now < 3 * limit:
+        while now < 2 * limit:
             now += TICK_SECONDS
             before = len(self.published)
             for host in draw.sample(self.hosts, len(self.hosts)):
@@ -494,11 +496,12 @@ class TimedWorld(World):
         if other.role != "follower" or other.epoch != host.epoch or other.session is None:
             return False
         if host.number not in self.blocked:
-            self.watches[other.number].hear(host.epoch, self.clock(other))
-        if other.copy not in self.record.in_sync and len(other.log) < host.published:
+            self.watches[other.number].hear(host.epoch, self.clock(other), LEADER_TIMEOUT)
+        if other.number in self.need_copy:
             if now - self.copying_since.setdefault((host.epoch, other.number), now) < COPY_SECONDS:
                 return False
-        for _ in host.log:
+            self.need_copy.remove(other.number)
+        for _ in range(max(1, len(host.log) - len(other.log))):
             self.follow(other, other)
             self.an_ack_comes()
         return True

@@ -9,7 +9,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from kafkalite.replication.connection import ACK, DATA, HELLO, PROGRESS, Message, ReplicationConnection, json_body
+from kafkalite.replication.connection import (
+    ACK,
+    DATA,
+    HELLO,
+    PROGRESS,
+    SEND_BYTES,
+    Message,
+    ReplicationConnection,
+    json_body,
+)
 from kafkalite.replication.node import negotiate
 from kafkalite.replication.versions import own_versions
 from tests.kit.manual_clock import ManualClock, until
@@ -41,6 +50,16 @@ def test_a_sender_hears_progress_while_its_buffer_is_full(pair: Pair) -> None:
     follower.send(Message(PROGRESS))
     follower.send(Message(ACK))
     assert (is_equal, leader.receive().kind, heard.call_count >= 2) == (True, ACK, True)
+
+
+def test_a_long_message_is_sent_in_parts(pair: Pair) -> None:
+    """With TLS, the timeout covers all that one call is given."""
+    leader, follower = pair
+    leader.socket = real = Mock(wraps=leader.socket)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(leader.send, Message(DATA, body=bytes(10 * SEND_BYTES)))
+        follower.receive()
+    assert max(len(call.args[0]) for call in real.send.mock_calls + real.sendall.mock_calls) == SEND_BYTES
 
 
 def test_a_sender_times_out_if_nothing_is_received(pair: Pair) -> None:

@@ -23,7 +23,8 @@ def test_a_commit_needs_all_in_sync_replicas_and_at_least_two() -> None:
 
 
 def test_two_replicas_stay_in_sync() -> None:
-    assert leader("abc").propose([], late="bc") == ["a", "c"]
+    assert leader("abc").propose([], late="bc") is None
+    assert leader("abc").propose([], late="b") == ["a", "c"]
     assert leader("ab").propose([], late="b") is None
     assert leader("ab", c=20).propose("c", late="b") == ["a", "c"]
 
@@ -122,3 +123,12 @@ def test_nobody_can_vouch_for_a_leader_that_has_restarted_or_was_replaced() -> N
     for copy, record in ("a", RECORD), ("b", RECORD._replace(in_sync=["b", "c"])):
         assert LeaderWatch().is_due(copy, record, 0, 3)
         assert LeaderWatch().wins(copy, record, {"c": 7}, 0)
+
+
+def test_a_leader_whose_link_flaps_counts_as_silent_until_it_is_steady() -> None:
+    watch = LeaderWatch()
+    for now in 100, 102, 102.5, 103, 105, 105.5:
+        watch.hear(7, now, 3)
+    assert (watch.is_due("b", RECORD, 105.5, 3), watch.heard_epoch(105.5, 3)) == (True, 0)
+    watch.hear(7, 106.5, 3)
+    assert (watch.is_due("b", RECORD, 106.5, 3), watch.heard_epoch(106.5, 3)) == (False, 7)

@@ -534,10 +534,13 @@ def test_an_outage_of_etcd_logs_one_line(node: ReplicationNode, etcd: Mock, capl
     assert [(one.levelname, one.exc_info) for one in records] == [("WARNING", None)]
 
 
-def report_progress(leader: Leader, follower: ReplicationConnection) -> None:
-    before = leader.progress_at
+def report_progress(leader: Leader, number: int, follower: ReplicationConnection) -> None:
+    """Return when the leader has taken it. `until` would run the cleaner, which waits for the commit."""
+    peer, is_heard = leader.peers[number], threading.Event()
+    assert peer.connection is not None
+    peer.connection.on_progress = lambda: (peer._record_progress(), is_heard.set())  # type: ignore[func-returns-value]
     follower.send(Message(PROGRESS))
-    until(lambda: leader.progress_at > before)
+    assert is_heard.wait(60)
 
 
 @pytest.mark.parametrize("trickles", [False, True])
@@ -553,22 +556,21 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
     before = leader.rules.end.position
     with ThreadPoolExecutor() as pool:
         commit = pool.submit(store.topic, "t")
-        until(lambda: leader.rules.end.position > before)
         for one in followers:
             while one.receive().kind != DATA:
                 one.send(Message(ACK, 2, position=before))
         done = Message(ACK, 2, position=leader.rules.end.position)
         if trickles:
             first.send(done)
-            until(lambda: leader.peers[0].acknowledged > before)
+            report_progress(leader, 0, first)
         for _ in range(3):
             manual_clock.jump(HOUR / 2)
-            for one in followers:
-                report_progress(leader, one)
+            for number, one in enumerate(followers):
+                report_progress(leader, number, one)
         if not trickles:
             assert not commit.done()
             first.send(done)
             second.send(done)
         commit.result(60)
-    assert leader.record.in_sync == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
+    assert sorted(leader.record.in_sync) == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
     assert not leader.ended

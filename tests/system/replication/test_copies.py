@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import shutil
+import threading
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -13,16 +14,18 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError, StoreFullError
+from kafkalite.replication import copying, leader, scrubber
 from kafkalite.replication import host as host_module
 from kafkalite.replication import node as node_module
-from kafkalite.replication import scrubber
 from kafkalite.replication.etcd import Etcd
 from kafkalite.replication.member import parse_peers
-from kafkalite.replication.record import FLOOR, RECORD
+from kafkalite.replication.record import EPOCHS_AHEAD, FLOOR, RECORD, LeadershipRecord
 from kafkalite.replication.recovery import recover
+from kafkalite.replication.status import request_status
 from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
+from kafkalite.system import disk
 from tests.default.replication.test_scrubber import MARKS, file_with, filled, flip
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until
@@ -227,3 +230,97 @@ def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
     healthy.start("c")
     until(lambda: adopt.called)
     until(is_cleaned)
+
+
+def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    adopt, connect, is_reading, may_continue = (
+        opening.adopt,
+        leader._Peer._connect,
+        threading.Event(),
+        threading.Event(),
+    )
+    pre_votes = threading.Semaphore(0)
+
+    def ask(member: Any, timeout: float) -> dict[str, Any]:
+        if member.name == "a":
+            pre_votes.release()
+            return {}
+        return request_status(member, timeout)
+
+    monkeypatch.setattr(host_module, "LEADER_TIMEOUT", 3600.0)
+    monkeypatch.setattr(node_module, "request_status", ask)
+    monkeypatch.setattr(opening, "adopt", lambda *given: (is_reading.set(), may_continue.wait(120), adopt(*given)))
+    first, second = healthy.node("a").leader, healthy.node("b")
+    assert first is not None
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    try:
+        assert is_reading.wait(60)
+        until(lambda: len(first.record.in_sync) == 2)
+        monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer.member.name == "b" or connect(peer))
+        first.peers[0].disconnect()
+        until(lambda: first._is_silent(second.copy))
+        second._leader_watch.dead_epoch = second.epoch
+        assert all(pre_votes.acquire(timeout=60) for _ in range(3))
+        assert (first.ended, second.leader) == ("", None)
+        second._leader_watch.dead_epoch = 0
+    finally:
+        may_continue.set()
+    until(lambda: healthy.problems().keys() == {"b"})
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
+) -> None:
+    free_bytes, copy, expected = disk.free_bytes, healthy.node("c").copy, healthy.values("c")
+
+    def free(path: Path) -> int:
+        return 0 if path.name == "c-received" else free_bytes(path)
+
+    monkeypatch.setattr(disk, "free_bytes", free)
+    healthy.stop("c")
+    until(lambda: len(healthy.node("a").record.in_sync) == 2)
+    healthy.stop("b")
+    flip(tmp_path / "c", MARKS[0])
+    if is_damaged:  # so that it cannot be opened
+        (tmp_path / "c" / "index").unlink()
+    healthy.start("c")
+    until(lambda: "two intact replicas" in healthy.problems()["c"])
+    assert file_with(tmp_path / "c", MARKS[2])
+    healthy.start("b")
+    wait_until_replaced(healthy, "c", copy)
+    assert healthy.values("c") == expected
+    assert not list(tmp_path.glob("c-*"))
+
+
+def test_a_store_that_cannot_be_compared_is_not_discarded_after_a_recovery(healthy: Hosts) -> None:
+    host, record = healthy._running["c"][0], healthy.node("c").record
+    assert isinstance(record, LeadershipRecord)
+    records = record, record._replace(epoch=record.epoch + EPOCHS_AHEAD), record._replace(store="another")
+    assert list(map(host._is_superseded, records)) == [True, False, False]
+
+
+def test_a_new_connection_of_the_leader_ends_a_copy_that_has_stalled(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The host has not seen the first connection end, as after a power failure of a router."""
+    send, stalled = copying.send, []
+
+    def stall_once(engine: Any, connection: Any, *arguments: Any, **named: Any) -> None:
+        if stalled:
+            send(engine, connection, *arguments, **named)
+        else:
+            stalled.append(connection.socket.dup())
+
+    monkeypatch.setattr(copying, "send", stall_once)
+    monkeypatch.setattr(copying, "TIMEOUT", 3600.0)
+    copy = healthy.node("c").copy
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    wait_until_replaced(healthy, "c", copy)
+    stalled[0].close()

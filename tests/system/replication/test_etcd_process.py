@@ -264,3 +264,42 @@ def test_a_host_at_an_unknown_address_does_not_become_a_fourth_member(
     until(lambda: "kafkalite cluster replace" in running["new"].problem())
     with contextlib.closing(own_etcd([members["a"]])) as etcd:
         assert len(etcd.call("cluster/member/list", {})["members"]) == 3
+
+
+@needs_etcd
+@pytest.mark.parametrize("has_answered", [False, True])
+def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_answered: bool
+) -> None:
+    """A firewall may let only that host see the others. If its etcd has worked before, the operator must decide."""
+    monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
+    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
+    first = hosts["a"].members["a"]
+    with contextlib.closing(EtcdProcess(tmp_path / "c-etcd", "c", hosts["c"].members, lambda _: True)) as alone:
+        until(alone._finds_data)
+        if has_answered:
+            alone.record_answer()
+    with ThreadPoolExecutor() as pool:
+        try:
+            running = [pool.submit(host.run) for host in hosts.values()]
+            if has_answered:
+                until(lambda: "only on c, which is no majority" in request_status(first).get("problem", ""))
+                assert not list(tmp_path.glob("[ab]-etcd/data"))
+            else:
+                until(lambda: len(request_status(first).get("in_sync", ())) == 3)
+                assert all(host._own_etcd and host._own_etcd.has_data for host in hosts.values())
+        finally:
+            for host in hosts.values():
+                host.stop()
+        for one in running:
+            one.result()
+
+
+@needs_etcd
+def test_a_process_on_the_port_of_a_new_etcd_is_named(tmp_path: Path, members: dict[str, ClusterMember]) -> None:
+    with (
+        socket.create_server(("127.0.0.1", members["a"].port + 2)),
+        contextlib.closing(EtcdProcess(tmp_path, "a", members, lambda _: True)) as process,
+    ):
+        assert f"another process uses port {members['a'].port + 2}" in process.problem()

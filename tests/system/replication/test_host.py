@@ -226,7 +226,7 @@ def test_a_follower_takes_over_from_a_leader_that_stops_while_disconnected(
     monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer._leader is first or connect(peer))
     for peer in first.peers:
         peer.disconnect()
-    until(lambda: len(first.record.in_sync) == 2)  # after `REPLICA_TIMEOUT`
+    until(lambda: all(map(first._is_silent, set(first.record.in_sync) - {first.me})))
     hosts.stop("a")
     until(lambda: "leader" in hosts.roles().values())
 
