@@ -8,7 +8,7 @@ import contextlib
 import gzip
 import re
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import cramjam
@@ -54,8 +54,12 @@ def files_of(store: Path) -> list[Path]:
 
 def remains(store: Path, pattern: bytes) -> dict[bytes, set[str]]:
     """Every match of a regular expression in a store, with the names of the files that have it."""
+    return remains_in(files_of(store), pattern)
+
+
+def remains_in(files: Iterable[Path], pattern: bytes) -> dict[bytes, set[str]]:
     found: dict[bytes, set[str]] = {}
-    for file in files_of(store):
+    for file in files:
         if file.name.endswith("-lock"):  # closing it would release this process's locks in LMDB's table of readers
             continue
         with contextlib.suppress(FileNotFoundError):

@@ -13,7 +13,8 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 import kafkalite
-from tests.soak.replication.hosts import KAFKALITE, NAMES, Hosts
+from tests.soak.replication.hosts import BOOTSTRAP, KAFKALITE, LOGIN, URL, Hosts
+from tests.soak.replication.network import NAMES
 
 Partition = tuple[str, int]
 Log = list[tuple[int, bytes | None]]
@@ -50,10 +51,9 @@ class Clients:
         self.failures: list[str] = []
         self.copy = hosts.directory / "copy.klite"
         config = hosts.directory / "client.properties"
-        config.write_text("".join(f"{name}={value}\n" for name, value in hosts.tls.items()))
-        source = f"kafka://{hosts.bootstrap}"
+        config.write_text("".join(f"{name}={value}\n" for name, value in LOGIN.items()))
         self._commands = {
-            "mirror": ["mirror", source, str(self.copy), "-t", "log", "-t", "tx", "--from-config", str(config)],
+            "mirror": ["mirror", URL, str(self.copy), "-t", "log", "-t", "tx", "--from-config", str(config)],
             "sql": ["sql", str(self.copy), QUERY],
         }
         self._stop_writing, self._stop_reading = threading.Event(), threading.Event()
@@ -77,7 +77,7 @@ class Clients:
 
     def _settings(self, more: dict[str, Any]) -> dict[str, Any]:
         common = {"log_level": 0, "reconnect.backoff.max.ms": 1000, "socket.timeout.ms": 8000}
-        return {"bootstrap.servers": self._hosts.bootstrap, **self._hosts.tls, **common, **more}
+        return {"bootstrap.servers": BOOTSTRAP, **LOGIN, **common, **more}
 
     def stop_writing(self) -> None:
         self._stop_writing.set()

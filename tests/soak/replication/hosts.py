@@ -1,6 +1,6 @@
 """Three hosts with a secret and their own etcd, as processes, and the faults that can hit them.
 
-Needs root and a network namespace. Each host runs in a group of its own, by which firewall rules recognize its packets.
+Each host runs in its own namespace of `network`. The working directory holds their stores and logs.
 """
 
 import contextlib
@@ -11,39 +11,58 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
+import kafkalite
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import request_status, summarize
 from kafkalite.storage.journal import segment
+from tests.soak.replication import network, skewed_host
+from tests.soak.replication.network import ADDRESSES, NAMES, REPLICATION_PORT
 
-NAMES = "abc"
-PEERS = "a=127.0.0.11,b=127.0.0.12,c=127.0.0.13"
-GROUPS = {"a": 4001, "b": 4002, "c": 4003}
-REPLICATION_PORT, ALL_PEER_PORTS = "9093", "9093-9095"
+PEERS = ",".join(f"{name}={ADDRESSES[name]}" for name in NAMES)
+BOOTSTRAP = ",".join(one.bootstrap for one in parse_peers(PEERS).values())
+URL = f"kafka://{BOOTSTRAP}"
+LOGIN = {
+    "security.protocol": "SASL_SSL",
+    "ssl.ca.location": "cluster-certificate.pem",
+    "sasl.mechanism": "SCRAM-SHA-512",
+    "sasl.username": "alice",
+    "sasl.password": "correct horse",
+}
 MAX_OUTAGE_S = 180
 KAFKALITE = [sys.executable, "-m", "kafkalite"]
 
 
-def nft(command: str) -> None:
-    subprocess.run(["nft", command], check=True)
-
-
 class Hosts:
-    """The processes, by name."""
+    """The processes, by name. A host that has a clock rate runs as a `skewed_host`."""
 
-    def __init__(self, directory: Path) -> None:
-        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        nft("add table ip faults; add chain ip faults output { type filter hook output priority 0; }")
-        self.directory = directory
-        self._secret = directory / "cluster.pem"
-        certificate = make_secret(str(self._secret), [one.host for one in parse_peers(PEERS).values()])
-        self.members = parse_peers(PEERS, Secret(self._secret))
-        self.bootstrap = ",".join(one.bootstrap for one in self.members.values())
-        self.tls = {"security.protocol": "SSL", "ssl.ca.location": str(certificate)}
+    def __init__(self, clock_rates: Mapping[str, float] | None = None) -> None:
+        network.create()
+        self.directory = Path.cwd()
+        secret = self.directory / "cluster.pem"
+        make_secret(str(secret), [ADDRESSES[name] for name in NAMES])
+        self.members = parse_peers(PEERS, Secret(secret))
         self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self._options = ["--peers", PEERS, "--secret", str(secret), "--log-level", "info"]
+        self._programs = dict.fromkeys(NAMES, KAFKALITE)
+        for name, rate in (clock_rates or {}).items():
+            self._programs[name] = [sys.executable, "-m", skewed_host.__name__, f"{name}.clock", str(rate)]
+            self.set_clock(name, 0)
+
+    def create_store(self, **settings: Any) -> kafkalite.Store:
+        """Create the store that the first host starts with."""
+        store = kafkalite.connect(f"{self.store('a')}/", **settings)
+        store.admin.add_user(LOGIN["sasl.username"], LOGIN["sasl.password"])
+        return store
+
+    def set_clock(self, name: str, offset_s: float) -> None:
+        fd = os.open(self.directory / f"{name}.clock", os.O_WRONLY | os.O_CREAT)  # not truncated, since it is mapped
+        os.write(fd, skewed_host.OFFSET_NS.pack(int(offset_s * 1e9)))
+        os.close(fd)
 
     def store(self, name: str) -> Path:
         return self.directory / name / "data"
@@ -53,10 +72,10 @@ class Hosts:
         for name, process in self.running.items():
             assert process.poll() is None, f"host {name} exited: {(self.directory / f'{name}.log').read_text()[-900:]}"
         for name in set(names) - self.running.keys():
-            options = ["--name", name, "--peers", PEERS, "--secret", str(self._secret)]
+            arguments = ["cluster", "run", f"{self.store(name)}/", "--name", name, *self._options]
             with (self.directory / f"{name}.log").open("ab") as log:
-                command = [*KAFKALITE, "cluster", "run", f"{self.store(name)}/", *options]
-                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log, group=GROUPS[name])
+                command = [*network.inside(name), *self._programs[name], *arguments]
+                self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def etcd(self, name: str) -> list[int]:
         """The process id of a host's etcd, which survives if only the host is killed."""
@@ -76,16 +95,30 @@ class Hosts:
                 send(pids, signal.SIGKILL)
                 time.sleep(0.05)
 
+    def statuses(self) -> dict[str, dict[str, Any]]:
+        return {name: request_status(member) for name, member in self.members.items()}
+
     def leader(self) -> str:
         """Wait until the cluster is healthy, and return its leader."""
         end = time.monotonic() + MAX_OUTAGE_S
         while True:
             self.start(())
-            rows = summarize({name: request_status(member) for name, member in self.members.items()})
+            rows = summarize(self.statuses())
             if not any(row.problem for row in rows):
                 return next(row.host for row in rows if row.role == "leader")
             assert time.monotonic() < end, f"the cluster stays degraded: {rows}"
             time.sleep(0.3)
+
+    def stop_in_sync(self) -> None:
+        """Kill the hosts, once each has published everything that was acknowledged."""
+        published = self.statuses()[self.leader()]["published"]
+        wait_until(lambda: all(one.get("published", 0) >= published for one in self.statuses().values()), "publishing")
+        self.kill(NAMES)
+
+    def tracebacks(self) -> Iterator[str]:
+        for name in NAMES:
+            if count := (self.directory / f"{name}.log").read_text().count("Traceback (most recent call last)"):
+                yield f"{name}.log has {count} tracebacks"
 
     def resources(self) -> Iterator[str]:
         """A line for each host."""
@@ -98,6 +131,13 @@ class Hosts:
                 f"host {name}: RSS {rss >> 20} MiB, {descriptors} descriptors, {threads} threads, "
                 f"store {store >> 10} KiB, etcd {etcd >> 20} MiB"
             )
+
+
+def wait_until(is_done: Callable[[], object], what: str, seconds: float = MAX_OUTAGE_S) -> None:
+    end = time.monotonic() + seconds
+    while not is_done():
+        assert time.monotonic() < end, f"waited {seconds} s for {what}"
+        time.sleep(0.05)
 
 
 def _disk_bytes(directory: Path) -> int:
@@ -126,7 +166,7 @@ class Fault:
         """Cause the fault, let it last, and then restore the network and restart all hosts."""
         getattr(self, kind)()
         time.sleep(self._draw.choice((0.2, 3, 7)))
-        nft("flush chain ip faults output")
+        network.unblock()
         self._hosts.start()
 
     def kill_one(self) -> None:
@@ -189,23 +229,17 @@ class Fault:
 
     def block_replication(self) -> None:
         for target in self._followers[: self._draw.choice((1, 2))]:
-            self._block(self._leader, target, REPLICATION_PORT)
+            network.block([(self._leader, target)], REPLICATION_PORT)
         time.sleep(3)
 
     def isolate_host(self) -> None:
-        for other in set(NAMES) - {self._victim}:
-            self._block(self._victim, other, ALL_PEER_PORTS)
-            self._block(other, self._victim, ALL_PEER_PORTS)
+        network.block(network.both_ways(self._victim, NAMES))
         time.sleep(5)
 
     def block_random_links(self) -> None:
-        for source, target in self._draw.sample([(one, two) for one in NAMES for two in NAMES if one != two], 3):
-            self._block(source, target, self._draw.choice((REPLICATION_PORT, ALL_PEER_PORTS)))
+        for link in self._draw.sample([(one, two) for one in NAMES for two in NAMES if one != two], 3):
+            network.block([link], self._draw.choice((REPLICATION_PORT, None)))
         time.sleep(3)
-
-    def _block(self, source: str, target: str, ports: str) -> None:
-        address = self._hosts.members[target].host
-        nft(f"add rule ip faults output meta skgid {GROUPS[source]} ip daddr {address} tcp dport {ports} drop")
 
 
 def _read(path: Path, at: int) -> bytes:

@@ -2,7 +2,7 @@
 
 The clients are an idempotent and a transactional producer, two exactly-once processors, a consumer with `assign()`, a
 mirror, and a streaming SQL query on the mirror's copy. Their own histories are the reference. `test_faults` runs this
-in a network namespace: `python -m tests.soak.replication.stress DIRECTORY SECONDS SEED`.
+with the arguments SECONDS and SEED.
 """
 
 import random
@@ -10,18 +10,18 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 
 import kafkalite
 from kafkalite.api.store import Store
 from tests.soak.replication.clients import CHECKED, KEYS, RECORDS_PER_TRANSACTION, Clients, Log, Partition, number_of
-from tests.soak.replication.hosts import KINDS, NAMES, Fault, Hosts
+from tests.soak.replication.hosts import KINDS, Fault, Hosts
+from tests.soak.replication.network import NAMES
 
 CATCH_UP_S = 60
 
 
-def create_store(path: Path) -> None:
-    with kafkalite.connect(f"{path}/", segment_bytes=1 << 19, log_retention_check_interval_ms=3000) as store:
+def create_store(hosts: Hosts) -> None:
+    with hosts.create_store(segment_bytes=1 << 19, log_retention_check_interval_ms=3000) as store:
         for name in ("log", "out", "tx"):
             store.topic(name, partitions=2)
         store.topic("junk", retention_bytes=6_000_000)
@@ -111,10 +111,10 @@ def wait_for_consumer(hosts: Hosts, clients: Clients) -> None:
         time.sleep(0.2)
 
 
-def main(directory: Path, seconds: int, seed: int) -> bool:
+def main(seconds: int, seed: int) -> bool:
     """Return whether the run had no problem."""
-    hosts, draw, faults, due = Hosts(directory), random.Random(seed), Counter[str](), list[str]()
-    create_store(hosts.store("a"))
+    hosts, draw, faults, due = Hosts(), random.Random(seed), Counter[str](), list[str]()
+    create_store(hosts)
     hosts.start()
     hosts.leader()
     clients = Clients(hosts, seed)
@@ -141,4 +141,4 @@ def main(directory: Path, seconds: int, seed: int) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(not main(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])))
+    sys.exit(not main(int(sys.argv[1]), int(sys.argv[2])))
