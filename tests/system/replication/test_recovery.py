@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, NotEnoughReplicasError
+from kafkalite.replication import node
 from kafkalite.replication.etcd import Etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.record import FLOOR, RECORD
@@ -19,7 +20,7 @@ from tests.system.replication.kit import Hosts, create_topic, needs_etcd
 @needs_etcd
 @pytest.mark.parametrize("has_old_state", [False, True])
 def test_recovery_elects_the_host_with_all_acknowledged_records(
-    hosts: Hosts, tmp_path: Path, *, has_old_state: bool
+    hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_old_state: bool
 ) -> None:
     hosts.start("abc")
     until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])
@@ -34,8 +35,10 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
             hosts.stop("c")
             for number in range(5):
                 assert not produce(leader, "t", sent(b"%d" % number)).error_code
-        hosts.stop("a")
-        until(lambda: hosts.roles().get("b") == "taking over")  # in an epoch that the old state does not know
+        with monkeypatch.context() as patched:
+            patched.setattr(node, "request_status", lambda *_: {"heard_epoch": 0})  # as if a stopped after it answered
+            hosts.stop("a")
+            until(lambda: hosts.roles().get("b") == "taking over")  # in an epoch that the old state does not know
         client.put(RECORD, before if has_old_state else None)
         client.put(FLOOR, None)
         hosts.stop("b")
