@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Self, TypeVar, Unpack
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.config import ConfigMapping, ServerSettings, resolved
+from kafkalite.config import ConfigMapping, ServerSettings, defaults, given
 from kafkalite.errors import ClosedError, ConfigError, GroupNotFoundError
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.scalars import accepts_numpy
@@ -39,6 +39,8 @@ ERROR_APIS: Final = (
 class ControlledServer:
     """A server on a free loopback port that fails on demand. The `kafkalite_server` fixture provides one.
 
+    For quick rebalances, `group_consumer_heartbeat_interval_ms` is 1000 by default.
+
     It is a context manager. APIs have the names of Kafka's protocol guide, such as "Produce" or "OffsetCommit". Faults
     apply in the order in which they were added, and survive a restart.
 
@@ -61,7 +63,8 @@ class ControlledServer:
         self, store: Store, *, config: ConfigMapping | None = None, **settings: Unpack[ServerSettings]
     ) -> None:
         self._store = store
-        self._settings = resolved("server", settings, config)
+        self._settings = defaults("server") | {"group_consumer_heartbeat_interval_ms": 1000}
+        self._settings |= given("server", settings, config)
         self._faults = Faults()
         self._clock_changes = contextlib.ExitStack()
         self._server: Server | None = None

@@ -1,8 +1,10 @@
 """ConsumerGroupHeartbeat, versions 0 and 1: join a consumer group, stay in it, leave it, and learn one's partitions."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
+from ipaddress import ip_address
 
+from kafkalite.config import SETTINGS
 from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.local.groups.admin import record_join
 from kafkalite.local.groups.events import STATIC_LEAVE_EPOCH
@@ -20,6 +22,9 @@ from kafkalite.server.groups.consumer_groups import TopicAccess
 from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
 from kafkalite.server.logs.topics import check_subscription
 from kafkalite.system.loop.threads import READS
+
+DEFAULT_INTERVAL_MS = SETTINGS["server"]["group_consumer_heartbeat_interval_ms"].default
+QUICK_INTERVAL_MS = 1000
 
 
 async def consumer_group_heartbeat(
@@ -53,9 +58,22 @@ async def consumer_group_heartbeat(
         error_code=0,
         member_id=outcome.member_id,
         member_epoch=outcome.epoch,
-        heartbeat_interval_ms=0 if outcome.epoch < 0 else settings["consumer_heartbeat_interval_ms"],
+        heartbeat_interval_ms=0 if outcome.epoch < 0 else _interval_ms(settings, call),
         assignment=assignment,
     )
+
+
+def _interval_ms(settings: Mapping[str, int], call: Call) -> int:
+    """Return the client's heartbeat interval.
+
+    It is also librdkafka's timeout for a response. After one timeout, a client whose login takes longer than the
+    interval reconnects over and over, until it is removed. So only a client that connects instantly gets a short one.
+    """
+    interval_ms, timeout_ms = settings["consumer_heartbeat_interval_ms"], settings["consumer_session_timeout_ms"]
+    is_own = call.client_id == SETTINGS["group"]["client_id"].default and call.stream.user is None
+    if is_own and interval_ms == DEFAULT_INTERVAL_MS and ip_address(call.client_host[1:]).is_loopback:
+        interval_ms = QUICK_INTERVAL_MS
+    return interval_ms if interval_ms < timeout_ms else timeout_ms // 3
 
 
 def _validate(request: ConsumerGroupHeartbeatRequest, version: int) -> None:

@@ -8,7 +8,12 @@ clients keep them, and the next server resumes these members, which have a full 
 A client lists its partitions after each change, and may start reading its last assignment at any time. So it owns a
 partition until it sends a list without it, after a response without it. If it may have missed a response, it sends a
 full heartbeat, and then only its list counts, as in Kafka: it would send no further list for a partition that it never
-heard of. A client that missed a new epoch must list its partitions, or it is fenced and joins again.
+heard of.
+
+librdkafka sends no full heartbeat after a timeout, so any response may have been lost. Unlike Kafka, the server repeats
+an assignment until the client lists exactly that, and accepts the client's old epoch until it has used the new one. A
+client ignores an assignment that equals its last list. So a partition that it has not listed is offered until it has,
+and only then revoked.
 
 Only the server resolves its clients' patterns, after each change of the catalog: embedded members have neither RE2 nor
 ACLs, and a client must not be assigned a topic that it may not describe. The first heartbeat that finds a new topic
@@ -90,7 +95,7 @@ class _Match(NamedTuple):
 
 
 class HeartbeatOutcome(NamedTuple):
-    """The result of a heartbeat. `assignment` has partition numbers by topic id, or is None if unchanged."""
+    """The result of a heartbeat. `assignment` has partition numbers by topic id, or is None once confirmed."""
 
     member_id: str
     epoch: int
@@ -115,6 +120,8 @@ class ClientMember:
     assigned_epoch: int = 0
     assigned: Partitions = NONE
     """The last assignment that was sent to it."""
+    listed: frozenset[int | None] | None = None
+    """Its last list (see `logs_of`), unless it sent that to the previous server."""
     assignment_epochs: dict[int, int] = field(default_factory=dict)
     """The epoch at which it got each partition that it owns, by log id (KIP-1251)."""
     rejoin_by_ms: int | None = None
@@ -143,17 +150,14 @@ class ClientMember:
         self.assignment_epochs = kept | dict.fromkeys(gained, epoch)
         self.membership.take(gained)
 
-    def owns(self, listed: Iterable[TopicPartitions]) -> bool:
-        """Return whether it owns all these partitions."""
-        owned = {(topic.topic_id, number) for topic, number in self.membership.owned.values()}
-        return all((one.topic_id, number) in owned for one in listed for number in one.partitions)
+    def logs_of(self, listed: Iterable[TopicPartitions]) -> frozenset[int | None]:
+        """Return the log ids of these partitions, with None for those that it does not own."""
+        logs = {(topic.topic_id, number): log_id for log_id, (topic, number) in self.membership.owned.items()}
+        return frozenset(logs.get((one.topic_id, number)) for one in listed for number in one.partitions)
 
-    def retain(self, partitions: Mapping[bytes, Sequence[int]], begins: Partitions = NONE) -> None:
+    def retain(self, listed: Iterable[TopicPartitions], begins: Partitions = NONE) -> None:
         """Release all partitions except these and `begins`."""
-        owned = self.membership.owned
-        logs = {(topic.topic_id, number): log_id for log_id, (topic, number) in owned.items()}
-        kept = {logs.get((topic_id, number)) for topic_id, numbers in partitions.items() for number in numbers}
-        self.membership.release(frozenset(owned) - kept - begins)
+        self.membership.release(frozenset(self.membership.owned) - self.logs_of(listed) - begins)
 
     def assignment(self) -> dict[bytes, list[int]]:
         """Return its last assignment, in Kafka's form."""
@@ -322,9 +326,8 @@ class ConsumerGroups:
             is_away = self._named(group_id, member_id, request.instance_id).is_away
             code = ErrorCode.FENCED_MEMBER_EPOCH if is_away else ErrorCode.UNKNOWN_MEMBER_ID
             raise RefusalError(code, f"{member_id} has left group {group_id!r}: join again")
-        listed = request.topic_partitions
-        if epoch != client.assigned_epoch and not (
-            client.may_be_at(epoch) and listed is not None and client.owns(listed)
+        if epoch != client.assigned_epoch and (
+            not client.may_be_at(epoch) or None in client.logs_of(request.topic_partitions or ())
         ):
             raise RefusalError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
@@ -392,7 +395,7 @@ class ConsumerGroups:
             heartbeat_service(self._engine).add(client.membership)
         client.subscription.clear()
         client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
-        client.retain({})
+        client.retain(())
         settings_before = client.membership.settings
         client.membership.settings = {**settings_before, "group_instance_id": instance_id}
         try:
@@ -509,19 +512,22 @@ class ConsumerGroups:
             member.add_topics(added)
 
     def _respond(self, client: ClientMember, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
-        """Apply the group's changes, and return those that the client has not seen."""
+        """Apply the group's changes, and return those that the client has not confirmed."""
         member, client.heartbeat_ms = client.membership, clock.boot_ms()
         client.sent_epoch = request.member_epoch
-        is_full, has_joined = _is_full(request), client.must_sync
-        if request.topic_partitions is not None:
-            listed = {one.topic_id: one.partitions for one in request.topic_partitions}
+        is_full, has_joined, listed = _is_full(request), client.must_sync, request.topic_partitions
+        if listed is not None:
             client.retain(listed, NONE if is_full else client.assigned)
         assigned = client.assigned
-        if request.topic_partitions is not None or client.must_sync or member.has_changed():
+        if listed is not None or client.must_sync or member.has_changed():
             assigned, _ = member.sync()
             client.must_sync = False
             client.take(assigned - member.owned.keys(), member.epoch)
             member.mark_applied()
+        if listed is not None:
+            client.listed = client.logs_of(listed)
+        elif len(member.owned) > len(assigned) and assigned == client.assigned == client.listed:
+            assigned = frozenset(member.owned)  # it would never confirm that it lacks the others
         if not member.epoch and client.classic is None:
             raise RefusalError(
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry"
@@ -530,7 +536,8 @@ class ConsumerGroups:
         is_new = assigned != client.assigned or is_behind or is_full
         client.assigned_epoch, client.assigned = member.epoch, assigned
         topics = _topics(client.subscription) if is_new or has_joined else ()
-        return HeartbeatOutcome(member.member_id, member.epoch, client.assignment() if is_new else None, topics)
+        assignment = client.assignment() if is_new or assigned != client.listed else None
+        return HeartbeatOutcome(member.member_id, member.epoch, assignment, topics)
 
     def remove(self, group_id: str, member_id: str, instance_id: str | None, *, is_final: bool = True) -> None:
         """Make a client leave. An administrator may name it by its instance id alone. Raises `RefusalError`."""

@@ -64,6 +64,8 @@ class ShareSession:
         """`JOIN` while it is not a member."""
         self.previous_epoch = JOIN
         """The epoch that it still has if the response with `member_epoch` was lost."""
+        self.sent_epoch = JOIN
+        """The epoch of its last heartbeat, which it still has if several responses were lost."""
         self.assignment_epoch = JOIN
         """The epoch at which `assignment` last changed."""
         self.topics: Sequence[str] = ()
@@ -150,12 +152,12 @@ class ShareGroups:
             raise RefusalError(
                 ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again"
             )
-        if epoch not in (session.member_epoch, session.previous_epoch):
+        if epoch not in (session.member_epoch, session.previous_epoch, session.sent_epoch):
             raise RefusalError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again",
             )
-        session.last_request_at = clock.elapsed()
+        session.last_request_at, session.sent_epoch = clock.elapsed(), epoch
         self._admission.move((group_id, member_id), peer)
         if topics is not None and list(topics) != list(session.topics):
             self._admission.admit((group_id, member_id), peer, subscription_bytes(topics))

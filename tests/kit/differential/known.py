@@ -129,6 +129,18 @@ KNOWN: Final = (
         "Repeats the assignment.",
     ),
     Known(
+        DELIBERATE,
+        r"^lost_heartbeats \| ConsumerGroupHeartbeat v1 nothing: ",
+        "Fences a member that has missed a new epoch and lists no partitions, as librdkafka does after a timeout.",
+        "Repeats the epoch and the assignment, so the member keeps its partitions.",
+    ),
+    Known(
+        DELIBERATE,
+        r"^consumer_in_\w+ \| ConsumerGroupHeartbeat v1 [^|]* \| assignment \| \"<default>\" ",
+        "Sends an assignment once, and again only in response to a full heartbeat.",
+        "Repeats it until the member lists exactly these partitions, because the response may have been lost.",
+    ),
+    Known(
         KAFKA_BUG,
         r"^migrated_members \| SyncGroup v5 the last instance ",
         "Makes a group classic again without a rebalance when a static member replaces the last one with the consumer "

@@ -31,10 +31,7 @@ KAFKA_SETTINGS: Final = (
     "transaction.abort.timed.out.transaction.cleanup.interval.ms=500",
 )
 """Kafka checks ACLs, keeps old records in one segment, and does its periodic work at once."""
-KAFKALITE_SETTINGS: Final[Mapping[str, str | int]] = {
-    "super.users": "User:ANONYMOUS",
-    "group.consumer.heartbeat.interval.ms": 5000,
-}
+KAFKALITE_SETTINGS: Final[Mapping[str, str | int]] = {"super.users": "User:ANONYMOUS"}
 PROPAGATION_S: Final = 1.0
 CONCURRENT_SCENARIOS: Final = 24
 RECORDINGS: Final = Path(__file__).with_name("recordings")

@@ -38,6 +38,7 @@ from kafkalite.protocol.apis.offset_fetch import (
 from kafkalite.protocol.error_codes import ErrorCode
 from tests.default.server.apis.test_groups import join as join_classic
 from tests.default.server.apis.test_groups import join_request, sync
+from tests.default.server.security.test_authentication import PASSWORD, log_in
 from tests.kit.wire_client import WireClient
 
 TOPIC_AUTHORIZATION_FAILED = 29
@@ -75,7 +76,7 @@ def test_a_client_joins_commits_and_leaves(client: WireClient, store: kafkalite.
     topic_id = store.topic("orders", partitions=2)._state.topic_id
     joined = join(client, "" if version == 0 else "one", version)
     (assigned,) = joined.assignment.topic_partitions
-    assert (joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms) == (0, 1, 1000)
+    assert (joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms) == (0, 1, 5000)
     assert (assigned.topic_id, list(assigned.partitions)) == (topic_id, [0, 1])
     member_id = joined.member_id
     has = [TopicPartitions(topic_id=topic_id, partitions=[0, 1])]
@@ -86,6 +87,23 @@ def test_a_client_joins_commits_and_leaves(client: WireClient, store: kafkalite.
     assert beat(client, member_id, -1, version).member_epoch == -1
     assert beat(client, member_id, 1, version).error_code == 25
     assert commit(client, member_id, 1, 6) == 25
+
+
+def test_heartbeats_fit_a_short_session_timeout(store: kafkalite.Store) -> None:
+    with (
+        kafkalite.serve(store, port=0, group_consumer_session_timeout_ms=3000) as server,
+        WireClient(server.host, server.port) as client,
+    ):
+        assert join(client).heartbeat_interval_ms == 1000
+
+
+def test_an_own_client_has_quick_heartbeats_unless_it_logs_in(server: kafkalite.Server, store: kafkalite.Store) -> None:
+    with WireClient(server.host, server.port, client_id="kafkalite") as client:
+        assert join(client).heartbeat_interval_ms == 1000
+    store.admin.add_user("alice", PASSWORD)
+    with WireClient(server.host, server.port, client_id="kafkalite") as client:
+        log_in(client, "PLAIN", "alice", PASSWORD)
+        assert join(client).heartbeat_interval_ms == 5000
 
 
 def test_a_client_tries_again_while_nothing_can_be_written(client: WireClient, store: kafkalite.Store) -> None:

@@ -22,7 +22,6 @@ OTHER_DEFAULTS = {
     "topic retention.ms": "-1",
     "topic max.message.bytes": "1048576",
     "topic min.insync.replicas": "1",  # the same value, but Kafka's controller has set it for the cluster
-    "group consumer.heartbeat.interval.ms": "1000",
     "group share.auto.offset.reset": "earliest",
     "group share.isolation.level": "read_committed",
 }
@@ -178,6 +177,7 @@ def test_the_server_s_limits_can_be_set_and_are_described(
         "group.min.session.timeout.ms": "10",
         "group.max.session.timeout.ms": "20000",
         "group.consumer.min.session.timeout.ms": "2000",
+        "group.consumer.heartbeat.interval.ms": "1000",
     }
     with serve(store, port=0, config=limits) as server:
         script = script_of(server)

@@ -622,6 +622,18 @@ def test_the_assignment_is_resent_after_a_lost_response(topic: Any, worker: Call
     assert one.beat(repeated.member_epoch).assignment is None
 
 
+def test_a_member_may_miss_several_epochs(topic: Any, worker: Callable[..., Worker]) -> None:
+    one = worker()
+    before = one.beat(0, "later").member_epoch
+    missed = one.beat(before, "mails")
+    for name in ("two", "three"):
+        worker(name).beat(0, "mails")
+        repeated = one.beat(before)
+        assert (repeated.error_code, repeated.assignment) == (0, missed.assignment)
+    assert one.beat(repeated.member_epoch).assignment is None
+    assert one.beat(before).error_code == ErrorCode.FENCED_MEMBER_EPOCH
+
+
 def test_a_member_that_leaves_while_another_is_removed_stops_nothing(
     server: Server, topic: Any, worker: Callable[..., Worker]
 ) -> None:

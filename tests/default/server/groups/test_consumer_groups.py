@@ -162,6 +162,57 @@ def test_an_answer_that_was_lost_is_repeated(store: kafkalite.Store, groups: Con
         assert client.partitions == kept
 
 
+def test_a_revocation_is_repeated_until_it_is_confirmed(groups: ConsumerGroups) -> None:
+    one = Client(groups)
+    one.has(0, 1)
+    Client(groups, "two")
+    lost = one.beat()
+    assert len(one.partitions) == 1
+    assert one.beat() == lost._replace(topics=()), "a repetition records nothing"
+    one.has(*one.partitions)
+    assert one.beat().assignment is None
+
+
+def test_a_partition_gained_in_the_same_epoch_is_repeated_until_it_is_confirmed(groups: ConsumerGroups) -> None:
+    one = Client(groups)
+    one.has(0, 1)
+    two = Client(groups, "two")
+    one.beat()
+    one.has(*one.partitions)
+    epoch, lost = two.epoch, two.beat()
+    assert (lost.epoch, len(two.partitions)) == (epoch, 1)
+    assert two.beat().assignment == lost.assignment
+    assert two.has(*two.partitions).assignment is None
+
+
+def test_a_client_that_misses_new_epochs_keeps_its_partitions(store: kafkalite.Store, groups: ConsumerGroups) -> None:
+    client = Client(groups)
+    client.has(0, 1)
+    for name in "ab":
+        store.topic(name)
+        Client(groups, name, subscribed_topic_names=[name])
+        client.beat(member_epoch=1)
+    assert (client.beat().epoch, owners(store)[0], client.partitions) == (3, "one", {0, 1})
+    assert refused(lambda: client.beat(member_epoch=1)) == ErrorCode.FENCED_MEMBER_EPOCH
+
+
+def test_a_partition_that_a_client_never_heard_of_is_offered_before_it_is_revoked(groups: ConsumerGroups) -> None:
+    one, two = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
+    one.beat()
+    one.has(0)
+    two.beat(member_epoch=-1)
+    one.beat()  # it misses partition 1
+    two = Client(groups, "two", server_assignor="range")
+    one.beat()
+    assert one.partitions == {0}, "which it has listed already"
+    one.beat()
+    assert one.partitions == {0, 1}
+    one.has(0, 1)
+    one.has(*one.partitions)
+    two.beat()
+    assert (one.partitions, two.partitions) == ({0}, {1})
+
+
 def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store, groups: ConsumerGroups) -> None:
     client = Client(groups)
     assert refused(lambda: client.beat(member_epoch=7)) == ErrorCode.FENCED_MEMBER_EPOCH
@@ -389,13 +440,29 @@ class Reader:
         return self._groups.heartbeat(ConsumerGroupHeartbeatRequest(**given), "client", "/127.0.0.1")
 
 
+class QuietReader(Reader):
+    """Like librdkafka, it lists only an assignment that differs, and after a timeout it just repeats its request."""
+
+    def apply(self) -> None:
+        if self._applies is not None or (self._target != self.has and not self._owes_list):
+            super().apply()
+
+    def beat(self, loss: float = 0.4) -> None:
+        before = self._epoch, self._target, self._owes_list, self._says_all
+        super().beat(0)
+        assert self._epoch, "it was fenced"
+        if self._chance.random() < loss:
+            self._epoch, self._target, self._owes_list, self._says_all = before
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("kind", [Reader, QuietReader])
 @pytest.mark.parametrize("round_", range(5))
-def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int) -> None:
+def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int, kind: type[Reader]) -> None:
     chance, store = random.Random(f"{seed} {round_}"), open_store(":memory:")
     store.topic("t", partitions=7)
     groups = ConsumerGroups(engine_of(store), SESSION_MS)
-    readers = [Reader(groups, chance, name) for name in "abcd"]
+    readers = [kind(groups, chance, name) for name in "abcd"]
 
     def check() -> set[tuple[bytes, int]]:
         read = [place for reader in readers for place in reader.has]
@@ -411,6 +478,7 @@ def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round
                 act()
                 check()
     assert len(check()) == 7
+    assert all(reader.has for reader in readers)
     groups.close()
 
 
