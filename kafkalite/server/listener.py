@@ -199,4 +199,4 @@ class SocketListener:
                 if stream.user is None and self._broker.authorizer.had_users:
                     stream.is_trusted = False
                 if stream.is_overdue():
-                    stream.drop("it was silent for too long")
+                    stream.drop("it was silent or slow for too long")

@@ -38,7 +38,8 @@ UNEXPECTED_TLS: Final = (
     "PLAINTEXT, or with users to SASL_PLAINTEXT, in the client"
 )
 TRANSFER_SECONDS: Final = 30.0
-"""How long a peer may take to send the rest of a request, or to read a response; and to log in."""
+"""How long a peer may take to log in, and how far its transfers may then fall behind `MIN_BYTES_PER_SECOND`."""
+MIN_BYTES_PER_SECOND: Final = 64 * 1024
 SMALL_BYTES: Final = 2 * 1024 * 1024
 """Bytes of requests and responses that any connection may hold."""
 MAX_BUFFERED_BYTES: Final = 256 * 1024 * 1024
@@ -77,6 +78,7 @@ class RequestStream(asyncio.BufferedProtocol):
     """One connection, as a sequence of requests. A single task reads them and responds."""
 
     transport: asyncio.Transport
+    _under_tls: asyncio.Transport | None
 
     def __init__(
         self, max_request_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
@@ -101,6 +103,8 @@ class RequestStream(asyncio.BufferedProtocol):
         self._changed: asyncio.Future[None] | None = None
         """The future that the task awaits until a request arrives, or the peer reads."""
         self._connected_at = self._waits_since = self._loop.time()
+        self._unsent_bytes = 0
+        """What `_write_buffer_size` was when the peer's progress was last recorded."""
         self._reserved_bytes = 0
         self._handled_bytes = 0
         """Size of the request that the task is working on."""
@@ -123,6 +127,7 @@ class RequestStream(asyncio.BufferedProtocol):
         """Set up the transport."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
+        self._under_tls = getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
         transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  (asyncio passes it)
@@ -133,8 +138,7 @@ class RequestStream(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Take the complete requests out of the buffer."""
-        if not self._filled:
-            self._waits_since = self._loop.time()
+        self._record_progress(nbytes, restarts=not self._filled)
         self._filled += nbytes
         start, self._needed = 0, SIZE.size
         while self._filled - start >= SIZE.size:
@@ -197,11 +201,11 @@ class RequestStream(asyncio.BufferedProtocol):
         """Send a response, and return when the peer may get the next one."""
         if self._is_lost:
             return
+        self._record_progress(restarts=True)
         self.transport.writelines(chunks)
-        if (
-            self.transport.get_write_buffer_size() > MAX_UNREAD_BYTES
-        ):  # Python 3.12.0 to 3.12.8 does not check in `writelines`
-            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
+        self._unsent_bytes = self._write_buffer_size()
+        if self._unsent_bytes > MAX_UNREAD_BYTES:
+            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)  # `writelines` does not check in 3.12.0 to .8
             self._buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()
@@ -258,24 +262,25 @@ class RequestStream(asyncio.BufferedProtocol):
         """Return the memory used by its requests and responses. A full buffer counts with its next size."""
         size = len(self._buffer)
         receiving = min(self._needed, 2 * size) if self._filled == size else size
-        sending = 0 if self._is_lost or self.transport.is_closing() else self.transport.get_write_buffer_size()
+        sending = 0 if self.transport.is_closing() else self._write_buffer_size()
         working = self._handled_bytes + self._reserved_bytes
         return working + (0 if self.is_ended else receiving + self._waiting_bytes) + sending
 
     def is_transferring(self) -> bool:
         """Return whether the peer has yet to send the rest of a request, or to read a response."""
-        return not self._is_lost and bool(self._filled or self.transport.get_write_buffer_size())
+        return not self._is_lost and bool(self._filled or self._write_buffer_size())
 
     def idle_seconds(self) -> float:
         """Return how long the task has been waiting for the peer, or 0 while it handles a request."""
         return 0.0 if self._changed is None else self._loop.time() - self._waits_since
 
     def is_overdue(self) -> bool:
-        """Return whether the peer should have sent or read something, and has been silent for too long."""
+        """Return whether the peer should have sent or read something, and has been silent or slow for too long."""
         if self._changed is None:
             return False
         if not self.is_trusted:
             return self._loop.time() - self._connected_at > TRANSFER_SECONDS
+        self._record_progress(restarts=bool(self._unsent_bytes))
         if self.is_transferring():
             return self.idle_seconds() > TRANSFER_SECONDS
         return self.idle_seconds() > self._idle_seconds and self._loop.time() > self._kept_until
@@ -289,6 +294,25 @@ class RequestStream(asyncio.BufferedProtocol):
         self.is_ended = True
 
     # Helpers
+
+    def _write_buffer_size(self) -> int:
+        """Return the bytes that the socket has yet to accept. asyncio's TLS does not count those that it passed on."""
+        if self._is_lost:
+            return 0
+        size = self.transport.get_write_buffer_size()
+        return size if self._under_tls is None else size + self._under_tls.get_write_buffer_size()
+
+    def _record_progress(self, size: int = 0, *, restarts: bool) -> None:
+        """Give the peer time for the `size` bytes that it has sent, and for those that it has read since the last call.
+
+        It cannot save time for later. The wait `restarts` only without unread responses: requests must not extend it.
+        """
+        now = self._loop.time()
+        if before := self._unsent_bytes:
+            self._unsent_bytes = self._write_buffer_size()
+            size += max(0, before - self._unsent_bytes)
+        is_new = restarts and not self._unsent_bytes
+        self._waits_since = now if is_new else min(now, self._waits_since + size / MIN_BYTES_PER_SECOND)
 
     def _add(self, request: memoryview) -> None:
         """Queue a request. One that has a buffer of its own keeps it."""
@@ -308,7 +332,7 @@ class RequestStream(asyncio.BufferedProtocol):
             self._buffer = _resized(received, max(RECEIVE_BUFFER_BYTES, min(self._needed, INITIAL_ALLOCATION_BYTES)))
 
     async def _change(self) -> None:
-        self._waits_since = self._loop.time()
+        self._record_progress(restarts=True)
         self._changed = self._loop.create_future()
         try:
             await self._changed

@@ -226,8 +226,10 @@ LIMITS = (
           "`RecordTooLargeError`; kafkalite's own client sends smaller or uncompressed batches instead"),
     Limit("partitions that a Kafka client may create or add in one request",
           "kafkalite.server.logs.topics:MAX_PARTITIONS_PER_REQUEST", "", "error 44, POLICY_VIOLATION"),
-    Limit("time that a Kafka client has to authenticate, send a request or read a response",
+    Limit("time that a Kafka client has to authenticate, or may fall behind the minimum rate",
           "kafkalite.server.request_stream:TRANSFER_SECONDS", "s", "the server closes the connection"),
+    Limit("minimum rate at which a Kafka client sends a request or reads a response",
+          "kafkalite.server.request_stream:MIN_BYTES_PER_SECOND", "bytes/s", "the server closes the connection"),
     Limit("idle time after which the background thread exits", "kafkalite.system.background:IDLE_SECONDS", "s",
           "it restarts on demand"),
 )  # fmt: skip
