@@ -437,10 +437,10 @@ class OperationalError(KafkaliteError):
 
 
 class StoreGoneError(OperationalError):
-    """The store was deleted while it was open, or moved to a location that this process cannot reach."""
+    """The store was deleted while it was open, moved out of this process's reach, or is a replica that was replaced."""
 
     code = 56
-    fix = "Close it. Open a moved store at its new path; restore a deleted one from a backup."
+    fix = "Close it. Open a replica again, and a moved store at its new path; restore a deleted one from a backup."
 
 
 class StoreVersionError(OperationalError):

@@ -29,9 +29,10 @@ from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.place import SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
+from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.replica.follower import FLUSH_BYTES
+from kafkalite.storage.retirement import retire
 from kafkalite.system import disk, permissions
 
 TIMEOUT: Final = 10.0
@@ -157,6 +158,7 @@ def _discard(place: Place) -> None:
     log().warning("%s is deleted to make room for a copy: two other replicas are in sync", place.path)
     empty = place.received / "empty"
     disk.make_directory(empty, 0o700)
+    (empty / DISCARDED_NAME).touch()
     permissions.apply_access(empty, disk.access_of(place.path))
     _replace(place, empty, keeps_old=False)
 
@@ -167,6 +169,7 @@ def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     disk.remove_files(old)
     if path.exists():
         disk.rename(path, old)
+    retire(old)
     disk.rename(new, path)
     for entry in [one for one in old.glob("*") if VOLUME_ENTRY.fullmatch(one.name)]:
         entry.rename(path / entry.name)

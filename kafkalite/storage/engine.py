@@ -64,6 +64,7 @@ Args = TypeVarTuple("Args")
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
+WATCH_SECONDS: Final = 1.0
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 _registry = greenlets.late_lock()
@@ -137,6 +138,11 @@ class Engine:
         self._needs_reopening, self._is_ready = False, not opened.is_read_only
         if opened.superblock.copy and not opened.is_read_only:
             self.follow()
+        self._identity = disk.identity(opened.fd)
+        self.journal.segments.root.explain = self.index.refuse_retired
+        self.index.on_retired = partial(background.after, 0, self._task(Engine.release_retired))
+        if opened.superblock.copy:
+            self.later(WATCH_SECONDS, Engine._watch_replica)
 
     # Committing
 
@@ -370,6 +376,26 @@ class Engine:
         """Refuse appends from now on: another process leads the replicated store, or none does."""
         self.committer.leadership = NotLeader(self.place.path, self._opened.run)
 
+    def _watch_replica(self) -> None:
+        """Release a replica that was retired or has left its path. Its host keeps it, wherever it was moved."""
+        is_gone = False
+        with contextlib.suppress(OSError):
+            is_gone = disk.path_identity(self.place.file) != self._identity
+        if self.index.is_retired() or (is_gone and (self.is_read_only or not self.locks.server.is_held)):
+            self.release_retired()
+        else:
+            self.later(WATCH_SECONDS, Engine._watch_replica)
+
+    def release_retired(self) -> None:
+        """Close the index and the journal, without writing to them. The handles stay open, and their calls raise."""
+        with _registry():
+            if self.is_active and not self.index.is_closed:
+                self._is_ready = False
+                with contextlib.nullcontext() if self.is_read_only else self._pause_writers():
+                    self.index.retire()
+                    self.journal.close()
+                    self.locks.open.release()
+
     def last_transaction(self) -> int:
         """Return the number of the index's last write transaction, in any process."""
         with self.reading, self.snapshot() as transaction:
@@ -458,6 +484,7 @@ class Engine:
         """Raise `ClosedError` when closed; in a forked child open the store again first."""
         if not self.is_open:
             raise ClosedError(f"the store {self.place.path} is closed: open it again with kafkalite.connect()")
+        self.index.refuse_retired()
         if self._needs_reopening:
             with _registry():
                 if self._needs_reopening:
@@ -622,7 +649,7 @@ class Engine:
     def close(self) -> None:
         """Close one handle. The last one flushes, and closes the engine. Raises what that flush raised."""
         try:
-            if self.users == 1 and self.is_open:
+            if self.users == 1 and self.is_open and not self.index.is_retired():
                 self.hooks.before_close()
         finally:
             self._release_handle()
@@ -642,12 +669,15 @@ class Engine:
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
             is_free_within(self._taking_checkpoint, None)
-            if self._needs_flush:
+            if self._needs_flush and not self.index.is_retired():
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:
             self.wakeup.close()
             self.member_files.close()
-            opening.close_store(self._opened, self._final_flush, self._pause_writers)
+            if self.index.is_retired():
+                opening.close_unused(self._opened)
+            else:
+                opening.close_store(self._opened, self._final_flush, self._pause_writers)
 
     def _final_flush(self) -> None:
         deadline = Deadline(DEFAULT_TIMEOUT)
@@ -730,6 +760,9 @@ def _find_open_engine(place: Place) -> Engine | None:
     except PermissionError:  # opening the store says which permission is missing
         return None
     engine = _engines.get(identity) if identity else None
+    if engine is not None and engine.index.is_retired():  # its directory was kept, and is opened again
+        engine.release_retired()
+        return None
     if engine is not None:
         engine.check_open()
     return engine

@@ -47,7 +47,7 @@ from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
 from kafkalite.storage.journal.journal import Journal, valid_frames
-from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, resolve
+from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.recovery import Recovered
@@ -117,6 +117,8 @@ def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
 def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
     if place.is_directory and place.path.is_dir() and not place.file.exists():
         others = place.entries()
+        if DISCARDED_NAME in others:
+            raise StoreNotFoundError(f"the replica {place.path} is waiting for a copy from the leader: try again later")
         if others and SUPERBLOCK_NAME not in others:  # if it exists by now, another process is creating the store
             raise NotAStoreError(
                 f"{place.path} is a directory that contains {others[0]!r}, not a kafkalite store: choose a new or "

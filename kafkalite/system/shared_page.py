@@ -17,6 +17,7 @@ Little-endian, written without locks, each field by one store of at most eight b
      200     8  segment changes: incremented, under SPARE, when a segment is removed or its range is reused
      208    16  claims: bytes that the next segment, and the next checkpoint, are about to take (8 each)
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
+     232     8  retirements: incremented when the processes that have a replica open must stop reading it
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
@@ -88,6 +89,7 @@ class SharedPage:
         self.segment_changes = self._words(_SPACE, 1)
         self.claims = self._words(_SPACE + 8, 2)
         self.is_full = self._words(_SPACE + 24, 1)
+        self.retirements = self._words(_SPACE + 32, 1)
         self.epochs = self._words(_EPOCHS, GROUPS)
 
     def _words(self, start: int, count: int) -> memoryview:
@@ -171,7 +173,7 @@ class SharedPage:
 
     def close(self) -> None:
         """Close the map."""
-        words = self.lock_file, self.flush_count, self.flush_words, self.schedule_changes, self.epochs
+        words = self.lock_file, self.flush_count, self.flush_words, self.schedule_changes, self.retirements, self.epochs
         for view in (self._holders, self.armed, self.segment_changes, self.claims, self.is_full, *words):
             view.release()
         if isinstance(self._map, disk.Map):

@@ -49,7 +49,7 @@ compares the file's inode with the one in the shared page.
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import starmap
 from pathlib import Path
@@ -60,7 +60,7 @@ import lmdb
 import msgpack
 
 from kafkalite import accelerator
-from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError
+from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
 from kafkalite.log import log
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.system import clock, disk, lifecycle
@@ -210,6 +210,10 @@ class Index:
         self.begin = self.env.begin
         self.is_closed = False
         self._page: SharedPage | None = None
+        self._retirements: Sequence[int] = (0,)
+        self._known_retirements = 0
+        self.on_retired: Callable[[], object] = bool
+        """Called before `refuse_retired` raises, perhaps under `reading`."""
         self._last: Positions | None = None
         self._pages = 0
         self._has_reader_resized = False
@@ -224,12 +228,31 @@ class Index:
         with self.reading, self.copying:
             if self.is_closed:
                 return
+            self._retirements = tuple(self._retirements)  # the page is closed next
             try:
-                with contextlib.suppress(StoreFailedError), self.snapshot() as transaction:
+                with contextlib.suppress(StoreFailedError, StoreGoneError), self.snapshot() as transaction:
                     self._last = self.visible_positions(transaction) if transaction.get(POSITIONS) else None
             finally:
                 self.is_closed = True
                 self.map.close()
+
+    def retire(self) -> None:
+        """Close, and raise `StoreGoneError` from now on."""
+        self._known_retirements = -1
+        self.close()
+
+    def is_retired(self) -> bool:
+        """Return whether this is a replica that was retired since it was opened; see `storage.retirement`."""
+        return self._retirements[0] != self._known_retirements
+
+    def refuse_retired(self) -> None:
+        """Raise `StoreGoneError` if `is_retired`."""
+        if self.is_retired():
+            self.on_retired()
+            raise StoreGoneError(
+                f"the replica {self.path.parent} was replaced by a copy from the leader, or moved, while it was open: "
+                "close the store, and open it again when its host has received the copy"
+            )
 
     def abandon(self, *, is_in_use: bool = False) -> None:
         """In a forked child: close what belongs to the parent, unless one of its transactions may be open.
@@ -348,7 +371,7 @@ class Index:
 
     def attach(self, page: SharedPage) -> None:
         """Set the shared page, which has the flushed position."""
-        self._page = page
+        self._page, self._retirements, self._known_retirements = page, page.retirements, page.retirements[0]
 
     def visible_positions(self, transaction: lmdb.Transaction) -> Positions:
         """Return the journal's positions for readers: they include flushes that the index does not have yet."""
@@ -400,7 +423,7 @@ class Index:
         """Return a read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still
         see.
         """
-        while not self.is_closed:
+        while not self.is_closed and self._retirements[0] == self._known_retirements:
             try:
                 return self.begin()
             except lmdb.Error as error:
@@ -459,6 +482,7 @@ class Index:
             clock.sleep(min(READER_PAUSE, deadline.left()))
 
     def _closed(self) -> ClosedError:
+        self.refuse_retired()
         return ClosedError(f"the store of {self.path} has been closed: open it again")
 
     def sync(self) -> None:

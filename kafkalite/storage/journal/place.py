@@ -28,6 +28,8 @@ SUPERBLOCK_NAME: Final = "superblock"
 UNFINISHED: Final = "-unfinished"
 SINGLE_MACHINE: Final = "KAFKALITE_SINGLE_MACHINE"
 """An environment variable: it describes the machine and not the store, and reaches every command and child process."""
+DISCARDED_NAME: Final = "waiting-for-a-copy"
+"""The only file of a replica that was deleted to make room for a copy. No application may create a store there."""
 VOLUME_ENTRY: Final = re.compile(
     r"lost\+found|System Volume Information|\$RECYCLE\.BIN|desktop\.ini|Thumbs\.db|@eaDir|a?quota\.(user|group)|"
     r"\.(_.*|DS_Store|Trash.*|fseventsd|Spotlight-V100|TemporaryItems|DocumentRevisions-V100|snapshots?|zfs|(git)?keep)",

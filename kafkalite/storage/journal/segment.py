@@ -227,11 +227,14 @@ class Root:
         self._file: disk.OpenFile | None = disk.OpenFile(fd)
         self._is_there = is_there
         self._known_path = disk.known_path(fd)
+        self.explain: Callable[[], object] = bool
+        """Raises a more specific error if it knows why the store is closed or gone."""
 
     def file(self) -> disk.OpenFile:
         """Return the open directory or file. The caller holds it while it uses the descriptor. Raises `ClosedError`."""
         file = self._file
         if file is None:
+            self.explain()
             raise ClosedError(f"the store {self.path} has been closed: open it again")
         return file
 
@@ -239,6 +242,7 @@ class Root:
         """Like `file`, but first check that the store still exists; raise `StoreGoneError` otherwise."""
         file = self.file()
         if not self._is_there(file.fd):
+            self.explain()
             raise StoreGoneError(
                 f"the store {self.path} was deleted, or its files were moved away one by one, while it was open: "
                 "close it, and restore a backup if you need its records"

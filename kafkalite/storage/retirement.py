@@ -1,0 +1,32 @@
+"""Retiring a replica: the processes that have its directory open stop reading it, and release its files.
+
+A host that replaces its replica by the leader's copy cannot wait for local readers. So it increments a counter in the
+shared page, which every snapshot compares with its value at the opening (`Index.is_retired`). Nothing durable changes,
+and a process that opens the directory later is not affected: after a crash of the host, or if it is kept as damaged.
+
+Each process also checks a replica once a second (`Engine._watch_replica`). That frees the files of an idle handle, and
+retires one that the counter misses because it has no page, or because the host died just after the rename.
+"""
+
+import contextlib
+from pathlib import Path
+
+from kafkalite.errors import KafkaliteError
+from kafkalite.storage.journal.place import place_at
+from kafkalite.system.shared_page import ARMED_MASK, SharedPage, read_leftover_page
+from kafkalite.system.wakeup import Wakeup
+
+
+def retire(path: Path) -> None:
+    """Make all open handles of the directory at `path` raise `StoreGoneError`, and wake their readers.
+
+    Call it after the directory was renamed, so that no process opens it afterward, and before its files are removed.
+    It takes no lock and no disk space, and the directory may be damaged or missing.
+    """
+    run = place_at(path, is_directory=True).run
+    with contextlib.suppress(OSError, KafkaliteError):
+        if read_leftover_page(run):
+            with contextlib.closing(SharedPage(run)) as page:
+                page.retirements[0] += 1
+                page.segment_changes[0] += 1  # a reader that has already located its batches drops its maps
+                Wakeup(run, page).notify(range(ARMED_MASK + 1))
