@@ -98,14 +98,19 @@ class _Frames:
         return data
 
 
-def offer(place: Place) -> list[tuple[int, int]]:
-    """Return the header's checksum and the length of each segment that an interrupted copy has left."""
+def segments_in(directory: Path) -> list[SegmentToCopy]:
+    """Return the header and the length of each segment file that can be read."""
     found = []
-    for path in sorted(place.received.glob("*.segment")):
+    for path in sorted(directory.glob("*.segment")):
         with contextlib.suppress(OSError, KafkaliteError), disk.opened(path, write=False) as fd:
             if header := segment.decode_header(disk.read(fd, segment.HEADER_SIZE, 0)):
-                found.append((header.checksum, disk.file_size(fd)))
+                found.append(SegmentToCopy(header, disk.file_size(fd)))
     return found
+
+
+def offer(place: Place) -> list[tuple[int, int]]:
+    """Return the header's checksum and the length of each segment that an interrupted copy has left."""
+    return [(header.checksum, end) for header, end in segments_in(place.received)]
 
 
 def receive(

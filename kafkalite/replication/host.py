@@ -255,14 +255,11 @@ class Host:
         """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
         read.
         """
-        found = self._superblock()
-        return found.epoch if found is not None else None if self._has_segments() else 0
-
-    def _superblock(self) -> superblock.Superblock | None:
+        found = None
         with contextlib.suppress(KafkaliteError, OSError):
             file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
-            return superblock.read(file.fd, str(self.path))
-        return None
+            found = superblock.read(file.fd, str(self.path))
+        return found.epoch if found is not None else None if self._has_segments() else 0
 
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
@@ -503,10 +500,10 @@ class Host:
 
         The leader has compared the journals if the store could be opened. Otherwise only a recovery can have lost any.
         """
-        found = self._superblock()
-        is_same_store = found is not None and found.store_id.hex() == record.store
-        is_recovered = found is None or found.epoch // EPOCHS_AHEAD != record.epoch // EPOCHS_AHEAD
-        return self._published is not None or (is_same_store and not is_recovered)
+        if self._published is not None:
+            return True
+        found = [(one.store_id.hex(), one.era // EPOCHS_AHEAD) for one, _ in copying.segments_in(self.path)]
+        return found[-1:] == [(record.store, record.epoch // EPOCHS_AHEAD)]
 
     def _ahead_error(self) -> ConfigError:
         return ConfigError(

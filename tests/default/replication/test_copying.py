@@ -12,7 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import CorruptRecordError, StoreFullError
+from kafkalite.errors import CorruptRecordError, StoreFullError, StoreNotFoundError
 from kafkalite.replication import copying
 from kafkalite.replication.connection import Message
 from kafkalite.storage.journal import segment
@@ -170,7 +170,7 @@ def test_the_old_store_is_discarded_only_if_that_is_needed_and_allowed(
         patched.setattr(disk, "free_bytes", lambda _: int(free * engine_of(store).space.used_bytes()))
         transfer(store, target, Wire(limit=4 * SEGMENT_BYTES), leader_allows=leader_allows, may_discard=host_allows)
     assert any(target.glob("*.segment")) != is_discarded
-    with pytest.raises(kafkalite.StoreNotFoundError, match="copy") if is_discarded else contextlib.nullcontext():
+    with pytest.raises(StoreNotFoundError, match="copy") if is_discarded else contextlib.nullcontext():
         kafkalite.connect(target).close()  # which would otherwise create an empty store
     transfer(store, target)
     assert_is_copy(target, store)

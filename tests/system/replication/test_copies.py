@@ -287,7 +287,7 @@ def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync
     healthy.stop("b")
     flip(tmp_path / "c", MARKS[0])
     if is_damaged:  # so that it cannot be opened
-        (tmp_path / "c" / "index").unlink()
+        (tmp_path / "c" / "superblock").write_bytes(b"?" * 8192)
     healthy.start("c")
     until(lambda: "two intact replicas" in healthy.problems()["c"])
     assert file_with(tmp_path / "c", MARKS[2])
