@@ -154,7 +154,7 @@ class ConsumerGroup(Generic[K, V]):
         """
         self._context.check_open()
         sync._check_reading(until, max_records, timeout)
-        return _Records(self, self._ends(until), max_records, timeout)
+        return _Records(self, self._ends(until, timeout), max_records, timeout)
 
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
@@ -179,11 +179,11 @@ class ConsumerGroup(Generic[K, V]):
         """
         self._context.check_open()
         sync._check_reading(until, None, timeout)
-        return _GroupBatches(self, self._ends(until), timeout)
+        return _GroupBatches(self, self._ends(until, timeout), timeout)
 
-    def _ends(self, until: Literal["end"] | None) -> _Ends:
+    def _ends(self, until: Literal["end"] | None, timeout: float | None) -> _Ends:
         if self._context.is_remote:
-            return self._steps.begin(partial(self._sync._ends, until)).result
+            return self._steps.begin(partial(self._sync._ends, until, timeout)).result
         ends = self._sync._ends(until)
         return lambda: ends
 

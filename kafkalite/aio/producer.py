@@ -21,11 +21,12 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
+from kafkalite.common import calls
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
-from kafkalite.system.clock import Deadline
+from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import call_in_loop
 
 K = TypeVar("K")
@@ -527,8 +528,16 @@ class Producer:
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
         self._checked_loop()
-        await self._after_sends()
-        await self._context.threads.call(lambda: self._sync.flush(timeout))
+        check_timeout(timeout)
+        limit = None if timeout is None or not self._context.is_remote else timeout + calls.GRACE_SECONDS
+        try:
+            async with asyncio.timeout(limit) as scope:  # earlier sends may occupy the threads
+                await self._after_sends()
+                await self._context.threads.call(lambda: self._sync.flush(timeout))
+        except TimeoutError:
+            if scope.expired():
+                raise KafkaTimeoutError("records were not committed in the time allowed, and may still be") from None
+            raise
 
     async def close(self) -> None:
         """Abort any open transaction, commit pending records and close the producer. Calling it again does nothing.

@@ -14,6 +14,7 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import share_group as sync
+from kafkalite.common import calls
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
 from kafkalite.scalars import accepts_numpy
@@ -151,7 +152,7 @@ class ShareGroup(Generic[K, V]):
         """
         group = self._checked_sync()
         sync.check_reading(until, max_records, timeout)
-        return _Records(self, lambda: group._reading(until, max_records), timeout)
+        return _Records(self, lambda: calls.patiently(timeout, group._reading, until, max_records), timeout)
 
     async def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
@@ -174,7 +175,6 @@ class ShareGroup(Generic[K, V]):
             ConcurrentUseError: Another task is requesting records from this member.
             ClosedError: The member is closed, or is used outside its `async with` block.
             ForkedError: The member belongs to the parent process.
-            KafkaTimeoutError: The server did not respond for 60 seconds.
         """
         group = self._checked_sync()
         check_timeout(timeout)

@@ -327,7 +327,7 @@ class Topic(Generic[K, V]):
         self._context.check_open()
         check_timeout(timeout)
         return RecordIterator(
-            self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
+            self._context, partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet), timeout
         )
 
     def batches(
@@ -369,7 +369,7 @@ class Topic(Generic[K, V]):
         self._context.check_open()
         check_timeout(timeout)
         return BatchIterator(
-            self._context, partial(self._sync._reader, partition, key, start, until, nothing_yet), timeout
+            self._context, partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet), timeout
         )
 
     def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:

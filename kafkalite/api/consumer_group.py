@@ -33,6 +33,7 @@ from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.retries import Backoff
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
+from kafkalite.common import calls
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.offsets import check_offsets, check_partition
@@ -138,7 +139,7 @@ class ConsumerGroup(Generic[K, V]):
         """The member whose offsets an open transaction will commit."""
         self._in_doubt: Mapping[Any, int] | None = None
         """While the member has to rewind: the offsets that its last commit may have stored."""
-        self._rewind_seconds = REWIND_SECONDS
+        self._rewind_seconds, self._settling = REWIND_SECONDS, calls.Resumable()
         self._rewinding = Outage("rewinding a member of a consumer group")
         self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
@@ -250,8 +251,8 @@ class ConsumerGroup(Generic[K, V]):
             ConfigError: An argument is invalid.
         """
         _check_reading(until, max_records, timeout)
-        requester = object()
-        found = chain.from_iterable(Runs(partial(self._next_run, requester, self._ends(until), timeout, max_records)))
+        requester, ends = object(), self._ends(until, timeout)
+        found = chain.from_iterable(Runs(partial(self._next_run, requester, ends, timeout, max_records)))
         if max_records is None:
             return found
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
@@ -284,7 +285,7 @@ class ConsumerGroup(Generic[K, V]):
             ConfigError: An argument is invalid.
         """
         _check_reading(until, None, timeout)
-        requester, ends = object(), self._ends(until)
+        requester, ends = object(), self._ends(until, timeout)
         return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout)), None)  # survives an error
 
     @lifecycle.resumable
@@ -317,11 +318,10 @@ class ConsumerGroup(Generic[K, V]):
     ) -> RecordBatch[K, V] | None:
         with _Call(self):
             self._begin_request(requester)
-            while (partition := self._next_partition(ends, deadline)) is not None:
-                if (taken := self._take(partition, limit, ends)) is not None:
-                    self._in_flight = InFlightBatch(partition, taken[0])
-                    return taken[1]
-            return None
+            if (taken := self._take_next(ends, limit, deadline)) is None:
+                return None
+            self._in_flight = InFlightBatch(self._taking, taken[0])
+            return taken[1]
 
     @lifecycle.resumable
     def _next_run(
@@ -330,25 +330,35 @@ class ConsumerGroup(Generic[K, V]):
         """Return the next run of records. Raises StopIteration at the end."""
         with _Call(self):
             self._begin_request(requester)
-            deadline = Deadline(timeout)
-            while (partition := self._next_partition(ends, deadline)) is not None:
-                if (taken := self._take(partition, limit, ends)) is not None:
-                    self._in_flight = run = InFlight(partition, *taken, self._checked_member().tracker(partition))
-                    if self._stop_requested:
-                        run.interrupt()
-                    return run.records
-            raise StopIteration
+            if (taken := self._take_next(ends, limit, Deadline(timeout))) is None:
+                raise StopIteration
+            self._in_flight = run = InFlight(self._taking, *taken, self._checked_member().tracker(self._taking))
+            if self._stop_requested:
+                run.interrupt()
+            return run.records
+
+    def _take_next(self, ends: Ends, limit: int | None, deadline: Deadline) -> tuple[Fetched, RecordBatch[K, V]] | None:
+        """Wait for the next records, whose partition is then `_taking`. Returns None at the end, or the deadline."""
+        while (partition := calls.within(deadline, self._next_partition, ends, deadline)) is not None:
+            try:
+                if (taken := self._take(partition, limit, ends, deadline)) is not None:
+                    return taken
+            except (KafkaTimeoutError, OutcomeUnknownError):  # of a dead letter, which the next call settles
+                if self._backend.is_remote and deadline.passed():
+                    break
+                raise
+        return None
 
     def _begin_request(self, requester: object) -> None:
         """Confirm the records last delivered to this requester, and make it the current one."""
         self._settle(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
 
-    def _ends(self, until: Literal["end"] | None) -> Ends:
+    def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
         """Return the current end of each subscribed partition, or None to read without an end."""
         self._refuse_forked()
         self._backend.check_open()
-        return None if until is None else self._checked_member().end_offsets()
+        return None if until is None else calls.patiently(timeout, self._checked_member().end_offsets)
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
         """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
@@ -369,7 +379,9 @@ class ConsumerGroup(Generic[K, V]):
             if partition is not None or not member.wait(ends, deadline):
                 return partition
 
-    def _take(self, partition: Hashable, limit: int | None, ends: Ends) -> tuple[Fetched, RecordBatch[K, V]] | None:
+    def _take(
+        self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline
+    ) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
         member = self._checked_member()
         self._taking = partition
@@ -388,7 +400,9 @@ class ConsumerGroup(Generic[K, V]):
                 raise
             good = bisect_left(fetched.columns.offsets, error.record.offset)
             if not good:
-                self._handle_undecodable(partition, member.shorten(partition, fetched, 1), error)
+                calls.within(
+                    deadline, self._handle_undecodable, partition, member.shorten(partition, fetched, 1), error
+                )
                 return None
         fetched = member.shorten(partition, fetched, good)
         return fetched, decode_batch(fetched)
@@ -685,7 +699,7 @@ class ConsumerGroup(Generic[K, V]):
                     self._rewind(REWIND_SECONDS)
 
     def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
-        self._in_doubt, self._rewind_seconds = in_doubt, REWIND_SECONDS
+        self._in_doubt, self._rewind_seconds, self._settling = in_doubt, REWIND_SECONDS, calls.Resumable()
         self._interrupt()
         self._in_flight = self._taking = None
 
@@ -696,7 +710,7 @@ class ConsumerGroup(Generic[K, V]):
             return
         try:
             if offsets:
-                self._store._handle.writer.settle(timeout)
+                self._settling.run(partial(self._store._handle.writer.settle, timeout), is_repeatable=True)
                 sought = offsets.keys() & member.seek_offsets.keys()
                 member.record_commit({key: offsets[key] for key in sought if member.committed(key) == offsets[key]})
             member.rewind(timeout)
@@ -819,18 +833,18 @@ class _Listener:
 
     def on_assigned(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None and group._on_assigned is not None:
-            group._on_assigned(group, partitions)
+            calls.unlimited(group._on_assigned, group, partitions)
 
     def on_revoked(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None and group._on_revoked is not None:
-            group._on_revoked(group, partitions)
+            calls.unlimited(group._on_revoked, group, partitions)
 
     def on_lost(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None:
             group._interrupt()
             group._in_flight = None
             if partitions and (callback := group._on_lost or group._on_revoked) is not None:
-                callback(group, partitions)
+                calls.unlimited(callback, group, partitions)
 
     def interrupt(self) -> None:
         if (group := self._group()) is not None:

@@ -20,6 +20,7 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import chain, repeat
 from typing import Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
@@ -28,6 +29,7 @@ from kafkalite import errors
 from kafkalite.api.handle import Handle
 from kafkalite.api.history import KeyReader
 from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Reader, Source
+from kafkalite.common import calls
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
 from kafkalite.system import background, clock, greenlets, lifecycle
@@ -200,7 +202,13 @@ class Follower:
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`."""
-        deadline, may_stop = clock.Deadline(timeout), self._backend.is_remote
+        deadline = clock.Deadline(timeout)
+        if not self._backend.is_remote:
+            return self._take(decode, deadline)
+        return calls.following(deadline, partial(self._take, lambda one: calls.unlimited(decode, one), deadline))
+
+    def _take(self, decode: Callable[[Fetched], T], deadline: clock.Deadline) -> T:
+        may_stop = self._backend.is_remote
         while self._forks == lifecycle.forks:
             self._handle.check_open()
             if self._reader:

@@ -30,6 +30,7 @@ from kafkalite.api.writing.delivery import (
     delivery_of,
     tokens,
 )
+from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder, check_timestamp, checked_column, header_tuple
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
@@ -330,11 +331,14 @@ class Producer:
     @lifecycle.call
     def _has_new_partitions(self, target: _SendTarget) -> bool:
         """Return whether a topic has new partitions, so that the record's partition must be chosen again."""
-        self._backend.topics.recent(target.buffer.topic)
+        self._refresh_topic(target)
         if not target.adopt_new_partitions():
             return False
         self._targets.clear()  # other handles of this topic share its open batches
         return True
+
+    def _refresh_topic(self, target: _SendTarget) -> None:
+        calls.within(Deadline(self.settings["max_block_ms"] / 1000), self._backend.topics.recent, target.buffer.topic)
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
@@ -519,7 +523,7 @@ class Producer:
     def _recent_target(self, topic: object) -> _SendTarget:
         target = self._targets.get(topic) or self._target(topic)
         try:
-            self._backend.topics.recent(target.buffer.topic)
+            self._refresh_topic(target)
         except UnknownTopicError:
             if isinstance(topic, str):  # the name may now belong to another topic
                 target = self._refresh_target(topic)

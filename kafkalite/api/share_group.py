@@ -24,6 +24,7 @@ from kafkalite.backend import (
     ShareEnds,
     Source,
 )
+from kafkalite.common import calls
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition
@@ -162,7 +163,7 @@ class ShareGroup(Generic[K, V]):
             KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         check_reading(until, max_records, timeout)
-        return _Records(self, self._reading(until, max_records), timeout)
+        return _Records(self, calls.patiently(timeout, self._reading, until, max_records), timeout)
 
     def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
         ends = self._checked_acquisitions().member.end_offsets() if until == "end" else None
@@ -190,7 +191,6 @@ class ShareGroup(Generic[K, V]):
             ConcurrentUseError: Another thread is requesting records from this member.
             ClosedError: The member is closed, or is used outside its `with` block.
             ForkedError: The member belongs to the parent process.
-            KafkaTimeoutError: The server did not respond for 60 seconds.
         """
         _check_number("max_records", max_records, MAX_POLL_RECORDS)
         check_timeout(timeout)
@@ -227,7 +227,7 @@ class ShareGroup(Generic[K, V]):
                 if not self._fetch(reading, deadline):
                     reading.is_over = True
                     self._acquisitions.is_stopped = False
-                    self._acquisitions.return_ready()
+                    self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
                     raise StopIteration
                 self._checked_acquisitions()
             return record

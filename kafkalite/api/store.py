@@ -31,7 +31,7 @@ from kafkalite.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
-from kafkalite.system.clock import check_timeout
+from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
@@ -653,8 +653,9 @@ class Store:
         """
         self._handle.check_open()
         check_timeout(timeout)
+        deadline = Deadline(timeout)
         self._handle.writer.settle(timeout)
-        self._backend.admin.flush(timeout)
+        self._backend.admin.flush(deadline.timeout())
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":
         """Verify the whole journal and compare the index with it. Other processes may keep writing.

@@ -23,6 +23,7 @@ from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, KeyRange, Reader, Source
+from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
@@ -580,7 +581,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until), self._store, timeout).records()
+        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout).records()
 
     def batches(
         self,
@@ -616,11 +617,14 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until), self._store, timeout)
+        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout)
 
     def _reader(
-        self, partition: int | None, key: K | None, start: Position, until: Until, wait: Wait | None = None
-    ) -> Reader:
+        self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
+        wait: Wait | None = None,
+    ) -> Reader:  # fmt: skip
+        if timeout is not None and until is None:
+            return calls.patiently(timeout, self._reader, partition, key, start, until, None, wait)
         if key is not None and partition is None and until == "end":
             first = start if type(start) is int and start >= 0 else None
             if (first is not None or start == "earliest") and (found := self._history(key, first)):

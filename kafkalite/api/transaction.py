@@ -28,6 +28,7 @@ from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
+from kafkalite.common import calls
 from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
@@ -800,10 +801,10 @@ class Transaction:
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
         self._phase, self._why = TransactionPhase.COMMITTING, ""
-        commit = Commit()
+        commit, deadline = Commit(), Deadline(seconds)
         try:
             if self._group is not None:
-                commit.member_offsets = self._group._transaction_offsets()
+                commit.member_offsets = calls.within(deadline, self._group._transaction_offsets)
             commit.appends = self._batches.appends(self._writer.codec)
             commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
             for view in self._views.values():
@@ -812,7 +813,7 @@ class Transaction:
             has_state = commit.member_offsets or commit.group_offsets or self._has_id
             commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
             if commit.appends or commit.expectations or commit.cancellations or has_state:
-                self._writer.commit_transaction(commit, seconds)
+                calls.within(deadline, self._writer.commit_transaction, commit, seconds)
         except BaseException as failure:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:
                 self._phase = TransactionPhase.OPEN

@@ -91,7 +91,7 @@ class RemoteBackend:
     try_lookup = None
 
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:
-        server = connection if cluster.is_kafkalite else None
+        server = cluster.server = connection if cluster.is_kafkalite else None
         self.identity = self._cluster = cluster
         self.location = cluster.name
         self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)

@@ -3,22 +3,25 @@
 One broker of a kafkalite cluster leads all partitions, and Metadata names it as the controller, so nothing is routed.
 A `BrokerLink` is one socket with one request in flight. A `ClusterConnection` keeps idle links, so that threads do not
 wait for each other. It holds no lock, and a forked child opens its own links.
+
+A request may take long while its broker is well. So a link that hears nothing asks on another one who leads, and gives
+up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`.
 """
 
 import contextlib
 import socket
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import count
 from struct import Struct as Layout
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
+from kafkalite.common import calls
 from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
     ConfigError,
     KafkaliteError,
-    KafkaTimeoutError,
     NotLeaderError,
     OutcomeUnknownError,
     UnsupportedError,
@@ -45,6 +48,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import is_readable
 from kafkalite.version import __version__
 
+T = TypeVar("T")
 Address = tuple[str, int]
 
 EXTENSIONS: Final = (COMMIT, LOOKUP, ADMIN, SHARE)
@@ -54,8 +58,12 @@ MIN_TIMEOUT: Final = 1.0
 """Seconds that even a call with a timeout of 0 gets: it needs a round trip."""
 SETUP_TIMEOUT: Final = 5.0
 """Seconds for connecting to one broker and authenticating, before the next one is tried."""
-SILENCE_TIMEOUT: Final = 15.0
+SILENCE_TIMEOUT: Final = 12.0
 """Seconds without a byte before a broker counts as failed. A quota may make it pause for 10."""
+PROBE_SECONDS: Final = 2.0
+"""Seconds without a byte between the checks that a link's broker still leads."""
+MIN_RATE: Final = 100_000
+"""Bytes per second. A request or response gets more time for its size at this rate."""
 MIN_BACKOFF: Final = 0.01
 MAX_BACKOFF: Final = 0.25
 MAX_IDLE_LINKS: Final = 16
@@ -84,6 +92,10 @@ class BrokerLink:
         self.address = address
         self.leader = LeaderInfo()
         self.expiry = float("inf")
+        self.probe: Callable[[BrokerLink, Deadline], bool] | None = None
+        """On a link to the leader: `ClusterConnection._confirms`."""
+        self._cutoff = Deadline(None)
+        """When the caller's timeout ends the current request."""
         self._socket = connected
         self._client_id = client_id
         self._correlation_id = 0
@@ -91,7 +103,10 @@ class BrokerLink:
     def call(
         self, api: Api, request: Struct, deadline: Deadline, version: int = 0, silence: float = SILENCE_TIMEOUT
     ) -> Any:
-        """Send a request and return its response. Raises `OSError` if either is lost or late."""
+        """Send a request and return its response. Raises `OSError` if either is lost or late.
+
+        `silence` is how long even a broker that is well may take, in seconds. After that, this link must be broken.
+        """
         self._correlation_id = (self._correlation_id + 1) % 2**31
         is_flexible = version >= api.flexible
         header = RequestHeader(
@@ -99,9 +114,10 @@ class BrokerLink:
         )
         chunks = [*encode(header, 0, is_flexible=is_flexible), *encode(request, version, is_flexible=is_flexible)]
         unsent = memoryview(b"".join([_SIZE.pack(sum(map(len, chunks))), *chunks]))
+        self._cutoff = Deadline(calls.allowance())
+        silence += len(unsent) / MIN_RATE  # the leader replicates a commit before it responds
         while unsent:
-            self._socket.settimeout(_seconds(deadline, silence))
-            unsent = unsent[self._socket.send(unsent[:RECEIVE_BYTES]) :]
+            unsent = unsent[self._transfer(self._socket.send, unsent[:RECEIVE_BYTES], deadline, silence) :]
         (size,) = _SIZE.unpack(self._receive(_SIZE.size, deadline, silence))
         if not _SIZE.size <= size <= MAX_RESPONSE_BYTES:
             raise ConnectionError(f"the broker announced a response of {size} bytes: check security_protocol")
@@ -130,12 +146,28 @@ class BrokerLink:
     def _receive(self, size: int, deadline: Deadline, silence: float) -> bytes:
         parts = []
         while size:
-            self._socket.settimeout(_seconds(deadline, silence))
-            parts.append(self._socket.recv(min(size, RECEIVE_BYTES)))
+            parts.append(self._transfer(self._socket.recv, min(size, RECEIVE_BYTES), deadline, silence))
             if not parts[-1]:
                 raise ConnectionError("the broker closed the connection")
             size -= len(parts[-1])
+            self._cutoff = Deadline(min(calls.allowance(), self._cutoff.left() + len(parts[-1]) / MIN_RATE))
         return b"".join(parts)
+
+    def _transfer(self, move: Callable[[Any], T], argument: object, deadline: Deadline, silence: float) -> T:
+        """Send or receive some bytes, and wait for that as long as the broker leads."""
+        end = Deadline(min(silence, deadline.left(), self._cutoff.left()))
+        probe = self.probe if silence >= SILENCE_TIMEOUT else None  # a probe's own requests have less
+        unconfirmed, pause = Deadline(SILENCE_TIMEOUT if probe else None), Deadline(PROBE_SECONDS)
+        while True:
+            self._socket.settimeout(_seconds(end, min(pause.left(), unconfirmed.left()) or MIN_BACKOFF))
+            try:
+                return move(argument)
+            except TimeoutError as error:
+                if error.errno or unconfirmed.passed():  # with a number, TCP has given up
+                    raise
+            pause = Deadline(PROBE_SECONDS)
+            if probe and not end.passed() and probe(self, Deadline(min(SETUP_TIMEOUT, end.left(), unconfirmed.left()))):
+                unconfirmed = Deadline(SILENCE_TIMEOUT)
 
 
 class ClusterConnection:
@@ -158,7 +190,10 @@ class ClusterConnection:
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
         self._brokers = self._seeds
         self._metadata_expiry = Deadline(None)
+        self._next_check = Deadline(0)
         self._turns = count()
+        self._avoided: dict[Address, Deadline] = {}
+        """Brokers that have not responded since the last attempt to reach them. Others are tried first for a while."""
         self._tls = _tls_context(settings) if "SSL" in settings["security_protocol"] else None
         self._is_closed = False
         self._idle: list[tuple[int, BrokerLink]] = []
@@ -194,6 +229,8 @@ class ClusterConnection:
     ) -> Any:
         """Send a request of an extension API to the leader. Return the response, or raise its failure.
 
+        With a `silence` above `DEFAULT_TIMEOUT`, `timeout` only limits the search for a leader.
+
         Raises:
             KafkaTimeoutError: No leader responded within `timeout` seconds.
             OutcomeUnknownError: The request is not idempotent, and its response was lost.
@@ -203,7 +240,8 @@ class ClusterConnection:
             is_in_doubt = False
             with retries, self.link(retries.deadline) as link:
                 is_in_doubt = not is_idempotent
-                response = link.call(api, request, retries.deadline, api.last, silence)
+                deadline = Deadline(None) if silence > DEFAULT_TIMEOUT else retries.deadline
+                response = link.call(api, request, deadline, api.last, silence)
                 is_in_doubt = False
                 failure = None if response.failure is None else error_of(response.failure)
                 if isinstance(failure, NotLeaderError):
@@ -224,6 +262,8 @@ class ClusterConnection:
     def link(self, deadline: Deadline) -> Iterator[BrokerLink]:
         """Lend a link to the leader. An exception in the block closes it. Raises `OSError`, `NotLeaderError`."""
         self.check_open()
+        if not calls.allowance():
+            raise TimeoutError("timed out")
         pid = disk.process_id()
         link = self._idle_link(pid) or self.open_leader(deadline)
         try:
@@ -232,13 +272,40 @@ class ClusterConnection:
             if self._metadata_expiry.passed():
                 self._find_leader(link, deadline)
             yield link
-        except BaseException:
+        except BaseException as error:
             link.close()
+            if type(error) is TimeoutError:  # each idle link to a silent broker would cost another wait
+                self._trim(0)
             raise
         finally:
             self._busy.pop(link, None)
         self._idle.append((pid, link))
         self._trim(0 if self._is_closed else MAX_IDLE_LINKS)
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether another broker may take over."""
+        return len(self._brokers) > 1
+
+    def recent_leader(self) -> LeaderInfo | None:
+        """Return the leader of several brokers, or else None. Every `PROBE_SECONDS`, one caller briefly looks it up."""
+        if self.is_replicated and self._next_check.passed():
+            self._next_check = Deadline(PROBE_SECONDS)
+            calls.within(Deadline(0), self._ask_leader, Deadline(SETUP_TIMEOUT))
+        return self.leader if self.is_replicated else None
+
+    def _ask_leader(self, deadline: Deadline) -> Address | None:
+        """Return the leader's address, and update `leader`. Return None if one attempt does not reach it."""
+        with contextlib.suppress(OSError, KafkaliteError), self.link(deadline) as link:
+            return self._find_leader(link, deadline)
+        return None
+
+    def _confirms(self, waiting: BrokerLink, deadline: Deadline) -> bool:
+        """Return whether a link's broker responds on another link. Raises `NotLeaderError` if it was deposed."""
+        address, leader = self._ask_leader(deadline), self.leader
+        if leader is not None and leader.epoch > waiting.leader.epoch:
+            raise NotLeaderError(f"the broker at {waiting.address} has been deposed")
+        return address == waiting.address
 
     def as_user(self, mechanism: str, name: str, password: str) -> "ClusterConnection":
         """Return a new connection to the same brokers, with another login."""
@@ -298,7 +365,7 @@ class ClusterConnection:
         return None
 
     def _next_broker(self) -> Address:
-        brokers = self._brokers
+        brokers = [one for one in self._brokers if self._avoided.get(one, Deadline(0)).passed()] or self._brokers
         return brokers[next(self._turns) % len(brokers)]
 
     def renew_login(self, link: BrokerLink, deadline: Deadline) -> None:
@@ -328,6 +395,7 @@ class ClusterConnection:
         except BaseException:
             link.close()
             raise
+        link.probe = self._confirms
         self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
         return link
 
@@ -335,6 +403,7 @@ class ClusterConnection:
         """Ask a broker for the leader's address, and remember those of all brokers."""
         request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
         metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
+        self._avoided.pop(link.address, None)
         addresses = {one.node_id: (one.host, one.port) for one in metadata.brokers}
         self._brokers = list(dict.fromkeys([*self._seeds, *addresses.values()]))
         self._metadata_expiry = Deadline(METADATA_MAX_AGE if len(addresses) > 1 else None)
@@ -345,10 +414,12 @@ class ClusterConnection:
     def _open(self, address: Address, deadline: Deadline) -> BrokerLink:
         """Connect to a broker and authenticate."""
         deadline = Deadline(_seconds(deadline, SETUP_TIMEOUT))
+        self._avoided[address] = Deadline(SILENCE_TIMEOUT)
         with contextlib.ExitStack() as on_error:
             descriptors.fill_standard()
             try:
-                connected = on_error.enter_context(socket.create_connection(address, _seconds(deadline, SETUP_TIMEOUT)))
+                seconds = _seconds(Deadline(calls.allowance()), _seconds(deadline, SETUP_TIMEOUT))
+                connected = on_error.enter_context(socket.create_connection(address, seconds))
             except (ValueError, OverflowError) as error:
                 raise ConnectionError(f"the broker address {address!r:.300} is not valid") from error
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -399,6 +470,7 @@ class Retries:
 
     def __init__(self, connection: ClusterConnection, timeout: float | None) -> None:
         self.deadline = Deadline(None if timeout is None else max(timeout, MIN_TIMEOUT))
+        self._cutoff = Deadline(calls.allowance())
         self.error: BaseException | None = None
         self._connection = connection
         self._backoff = 0.0
@@ -417,13 +489,13 @@ class Retries:
 
     def wait(self) -> None:
         """Back off before the next attempt. Raises `KafkaTimeoutError` at the deadline, and `ClosedError`."""
-        clock.sleep(min(self._backoff, self.deadline.left()))
+        clock.sleep(min(self._backoff, self.deadline.left(), self._cutoff.left()))
         self._backoff = min(MAX_BACKOFF, 2 * self._backoff or MIN_BACKOFF)
         self._connection.check_open()
         if self._backoff == MAX_BACKOFF and self.error is not None:  # one closed connection is not an outage
             self._connection.outage.fail(self.error)
-        if self.deadline.passed():
-            raise KafkaTimeoutError(
+        if self.deadline.passed() or self._cutoff.passed():
+            raise calls.timed_out(
                 f"{self._connection.bootstrap} did not respond in time ({self.error}): check the address, "
                 "security_protocol and the credentials, and that the cluster has a leader"
             )

@@ -16,6 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -29,7 +30,15 @@ from kafkalite.backend import (
     ShareEnds,
     Source,
 )
-from kafkalite.errors import ClosedError, DeserializationError, InvalidRecordStateError, KafkaliteError, text_of
+from kafkalite.common import calls
+from kafkalite.errors import (
+    ClosedError,
+    DeserializationError,
+    InvalidRecordStateError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    text_of,
+)
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, ShareRecord, TopicPartition
@@ -102,6 +111,7 @@ class Acquisitions:
         self._pending: dict[TopicPartition, list[Acknowledgement]] = {}
         self._refused: list[str] = []
         self._is_write_scheduled = False
+        self._step = calls.Resumable()
 
     @property
     def is_usable(self) -> bool:
@@ -273,12 +283,25 @@ class Acquisitions:
 
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
-        if acquired := self._exchange(max_records, ends).acquired:
-            for topic in {one.fetched.source.topic for one in acquired} if self._backend.is_remote else ():
-                with suppress(KafkaliteError):  # a release needs the current retention, and must not block
-                    self._backend.topics.recent(topic)
-            return True
-        return self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
+        found = self.in_time(partial(self._acquire, max_records, ends), deadline)
+        if found is None:
+            return False
+        return found or self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
+
+    def in_time(self, exchange: Callable[[], bool | None], deadline: Deadline) -> bool | None:
+        """Return an exchange's result, or None if a server is late. Abandoning the request would lose all locks."""
+        if not self._backend.is_remote or self._is_worker:
+            return exchange()
+        with suppress(KafkaTimeoutError):
+            return bool(calls.within(deadline, self._step.run, exchange))
+        return None if deadline.passed() else False
+
+    def _acquire(self, max_records: int, ends: ShareEnds) -> bool:
+        acquired = self._exchange(max_records, ends).acquired
+        for topic in {one.fetched.source.topic for one in acquired} if self._backend.is_remote else ():
+            with suppress(KafkaliteError):  # a release needs the current retention, and must not block
+                self._backend.topics.recent(topic)
+        return bool(acquired)
 
     def _exchange(self, max_records: int = 0, ends: ShareEnds = None, *, is_last: bool = False) -> Exchange:
         with self._exchanging:

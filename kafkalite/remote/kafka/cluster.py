@@ -7,16 +7,19 @@ import threading
 import weakref
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import confluent_kafka
 import confluent_kafka.admin
-from confluent_kafka import KafkaError, KafkaException, TopicCollection
+from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
 
+from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
 from kafkalite.log import Outage, rarely
+from kafkalite.remote.connection import SILENCE_TIMEOUT, ClusterConnection
 from kafkalite.remote.failure import client_code, code_of, failure, translated
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -30,8 +33,11 @@ CALL_SECONDS: Final = 60.0
 FIRST_TRY_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.02
 """The interval between checks for a topic that was just created or deleted. Brokers learn of it one by one."""
+KICK_SECONDS: Final = 0.05
 CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
+FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
+"""For a replicated store. While the library connects to a silent host, it tries no other."""
 _HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[\w.-]+)(:\d{1,5})?")
 _FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
 """Connection errors that a retry cannot fix."""
@@ -128,6 +134,8 @@ class KafkaCluster:
         self.outage = Outage(f"reaching {target}")
         self.cluster_id = ""
         self.is_kafkalite = False
+        self.server: ClusterConnection | None = None
+        """The connection for the extension APIs, if it is a kafkalite server."""
         self.offers_consumer_protocol = False
         """Whether groups can use `group.protocol=consumer` (KIP-848)."""
         self.offers_share_groups = False
@@ -156,16 +164,32 @@ class KafkaCluster:
         """
         self.check_open()
         own = {"logger": rarely, "error_cb": on_error or self._record_error}
+        if self.server is not None and self.server.is_replicated:
+            settings |= FAILOVER_SETTINGS
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
             client = kind(self._settings | own | overrides)
         except KafkaException as error:
             raise failure(error, f"{self.name}: connecting") from error
         group = f": group {settings['group_id']!r}" if "group_id" in settings and on_error is None else ""
-        vars(client)["description"] = self.name + group
+        vars(client).update(description=self.name + group, leader=self.server and self.server.leader)
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
+
+    def follow_leader(self, consumer: Any, partition: tuple[str, int]) -> bool:
+        """Make an idle consumer leave a replicated store's former leader, and return whether there is a new one.
+
+        The library would wait a minute for a silent broker, and a shorter timeout would abort large fetches. But it
+        drops a connection on which any request times out, so this sends one with a timeout of `KICK_SECONDS`.
+        """
+        known, leader = consumer.leader, self.server.recent_leader() if self.server else None
+        if leader is None or (known is not None and known.epoch == leader.epoch):
+            return False
+        consumer.leader = leader
+        with suppress(KafkaliteError):
+            consumer.get_watermark_offsets(TopicPartition(*partition), KICK_SECONDS)
+        return True
 
     def _record_error(self, error: KafkaError) -> None:
         """Record why a connection failed. Later errors say only that there is no connection."""
@@ -247,12 +271,13 @@ class KafkaCluster:
     def outcome(self, future: "Future[T]", what: str) -> T:
         """Wait for a request's result, and raise its failure as a kafkalite error."""
         _held = self._admins.get(lifecycle.forks)  # another thread may replace the client that is waiting
+        seconds = min(SILENCE_TIMEOUT if self.is_kafkalite else CALL_SECONDS, calls.allowance())
         try:
-            return future.result(CALL_SECONDS)
+            return future.result(seconds)
         except KafkaException as error:
             raise failure(error, f"{self.name}: {what}") from error
         except TimeoutError as error:
-            raise KafkaTimeoutError(f"{self.name}: {what}: no response within {CALL_SECONDS:g} s") from error
+            raise calls.timed_out(f"{self.name}: {what}: no response within {seconds:.3g} s") from error
 
     def request(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Call an idempotent method of `admin` with retries, and return its results by key."""
@@ -303,7 +328,7 @@ class KafkaCluster:
         """Return the brokers that are online, and all topics with their partitions."""
         _listing.append(admin := self.admin)
         try:
-            return admin.list_topics(timeout=seconds)
+            return admin.list_topics(timeout=min(seconds, calls.allowance()))
         finally:
             _listing.remove(admin)
 
@@ -326,7 +351,7 @@ class KafkaCluster:
 
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
-        if brokers := self._brokers():
+        if (brokers := self._brokers()) or self.is_kafkalite:
             self._bootstrap_from(brokers)
             self._admins[lifecycle.forks] = self.client(AdminClient)
 
@@ -349,7 +374,7 @@ class KafkaCluster:
 
     def until(self, attempt: Callable[[], T], transient: type[KafkaliteError]) -> T:
         """Retry `attempt` while it raises `transient`, for example until all brokers know of a change."""
-        deadline = Deadline(CALL_SECONDS)
+        deadline = Deadline(min(CALL_SECONDS, calls.allowance()))
         while True:
             try:
                 return attempt()

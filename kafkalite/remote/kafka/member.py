@@ -4,19 +4,23 @@ The member commits confirmed positions itself: at intervals, and before a partit
 auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
 runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and the next run delivers
 the rest.
+
+Fetched records are delivered once the ids of their topics are checked. While the cluster is down they stay queued.
 """
 
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from itertools import groupby
+from functools import partial
+from itertools import chain, groupby
 from typing import Any, Final
 
 from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
-from kafkalite.backend import Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.backend import Admin, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
@@ -35,9 +39,9 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log, rarely
 from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
-from kafkalite.remote.connection import MIN_TIMEOUT
+from kafkalite.remote.connection import MIN_TIMEOUT, PROBE_SECONDS
 from kafkalite.remote.failure import client_code, code_of, failure
-from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
+from kafkalite.remote.kafka.cluster import CALL_SECONDS, KICK_SECONDS, POLL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.remote.kafka.reader import (
     GROWTH_SECONDS,
     PartitionKey,
@@ -47,6 +51,7 @@ from kafkalite.remote.kafka.reader import (
     refuse_replaced,
     run_of,
 )
+from kafkalite.remote.native import extensions
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS
@@ -62,7 +67,7 @@ WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a closed store are noticed."""
 AUTO_COMMIT_SECONDS: Final = 1.0
 """How long an automatic commit waits for a kafkalite server."""
-_TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, UnknownTopicError
+_TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, UnknownTopicError
 """Errors of an automatic commit that are only logged. The next commit covers its offsets."""
 _NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
 """Errors of a seek in a partition that the library has not started yet, or has just lost."""
@@ -72,8 +77,8 @@ _DELETED: Final = UnknownPartitionError, UnknownTopicError
 class KafkaMember:
     """A `Member` on a Kafka cluster."""
 
-    def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:
-        """`writer` commits explicit offsets on a kafkalite server: atomically, and with their exact metadata."""
+    def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:  # noqa: PLR0915
+        """`writer` commits offsets on a kafkalite server: atomically, and with their exact metadata."""
         group_id, subscription, settings = config.group_id, config.subscription, config.settings
         protocol_settings = _protocol_settings(cluster, settings)
         self._writer = writer
@@ -118,6 +123,9 @@ class KafkaMember:
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
+        self._unchecked_topics, self._unchecked_runs = set[str](), list[Fetched]()
+        """The topics and runs of the last fetch, until `_check_ids` has succeeded."""
+        self._id_check = calls.Resumable()
         self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
@@ -133,9 +141,9 @@ class KafkaMember:
         names = self._subscription.names(self._catalog.names)
         if names == self._names:
             return
-        self._names = names
         for name in set(names) - self._topics.keys():
             self._topics[name] = self._catalog.get(name)
+        self._names = names
         if names:
             on = {f"on_{event}": getattr(self, f"_on_{event}") for event in ("assign", "revoke", "lost")}
             self._consumer.subscribe(list(names), **on)
@@ -160,14 +168,15 @@ class KafkaMember:
         if self._is_leaving:  # a client that is closing never answers a request for offsets
             return
         self.epoch += 1
-        self._first_fetch = Deadline(JOIN_SECONDS)
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
         try:
             starts = self._starts(partitions)
         except Exception as error:  # noqa: BLE001  (raised by `fetch`: not through the library)
-            self._error, self._unstarted = error, partitions
+            self._error = self._error if isinstance(error, KafkaTimeoutError) else error
+            self._unstarted += partitions
             assign([])  # otherwise the library would start them itself
             return
+        self._first_fetch = Deadline(JOIN_SECONDS)
         try:
             for one in partitions:
                 one.offset = starts[one.topic, one.partition]
@@ -203,7 +212,8 @@ class KafkaMember:
         keys = [(one.topic, one.partition) for one in partitions]
         if not self._is_leaving:
             with suppress(KafkaliteError):  # already reassigned
-                self._commit({key: at for key, at in self._confirmed().items() if key in keys})
+                offsets = {key: at for key, at in self._confirmed().items() if key in keys}
+                calls.patiently(calls.allowance(), self._commit_existing, offsets)
         self._release(self._config.listener.on_revoked, keys)
 
     def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
@@ -244,15 +254,20 @@ class KafkaMember:
         self._cluster.check_open()
         if self._corrupt is not None:
             raise self._corrupt
+        if not self._check_ids():
+            return
         self._apply_pauses()
         self._apply_seeks()
         if self._unstarted:
             again, self._unstarted = self._unstarted, []
             self._on_assign(self._consumer, again)
         if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
-            self._subscribe()
+            with suppress(KafkaTimeoutError):
+                self._subscribe()
         messages = fetched(self._consumer, self._max_poll_records, seconds)
-        self._polled_at = clock.monotonic()
+        if not messages:
+            self._follow_leader()
+        self._polled_at, queued = clock.monotonic(), len(self._runs)
         for key, some in groupby(messages, partition_key_of):
             for is_record, found in groupby(some, lambda message: message.error() is None):
                 if is_record and key in self.positions and key not in self._moving:
@@ -266,21 +281,46 @@ class KafkaMember:
         if messages and is_id_check_due(self._cluster, self._ids_checked_at):
             end = client_code("PARTITION_EOF")  # other errors may mean that the cluster is unreachable
             names = {one.topic() for one in messages if one.error() is None or one.error().code() == end}
-            self._restart_replaced(names & self._topics.keys())
-        self._skip_control_records()
+            self._unchecked_topics = names & self._topics.keys()
+            self._unchecked_runs = [self._runs[at] for at in range(queued, len(self._runs))]
+        if self._check_ids():
+            self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
 
-    def _restart_replaced(self, names: Iterable[str]) -> None:
-        """Start at the beginning of topics that were created again: the library would keep its old offsets."""
-        for name in names:
+    def _follow_leader(self) -> None:
+        if self._names and self._cluster.follow_leader(self._consumer, (self._names[0], 0)):
+            with suppress(KafkaliteError):  # the same for the library's connection to the coordinator
+                self._consumer.committed([TopicPartition(self._names[0], 0)], KICK_SECONDS)
+
+    def _check_ids(self) -> bool:
+        """Check the topics of the last fetch, and return whether the cluster has responded in time."""
+        if self._unchecked_topics:
+            topics = [self._topics[name] for name in self._unchecked_topics]
             try:
-                refuse_replaced(self._cluster, self._catalog, self._topics[name])
+                self._restart_replaced(self._id_check.run(partial(self._replaced, topics), is_repeatable=True))
+            except KafkaTimeoutError:
+                return False
+            self._unchecked_topics, self._unchecked_runs, self._ids_checked_at = set(), [], clock.monotonic()
+        return True
+
+    def _replaced(self, topics: Iterable[TopicState]) -> list[TopicState]:
+        """Return those of these topics that were deleted. This may run in another thread."""
+        found = []
+        for topic in topics:
+            try:
+                refuse_replaced(self._cluster, self._catalog, topic)
             except UnknownTopicError:
-                with suppress(UnknownTopicError):  # only deleted
-                    self._restart(self._catalog.get(name))
-            self._ids_checked_at = clock.monotonic()
+                found.append(topic)
+        return found
+
+    def _restart_replaced(self, topics: Iterable[TopicState]) -> None:
+        """Start at the beginning of topics that were created again: the library would keep its old offsets."""
+        for topic in topics:
+            with suppress(UnknownTopicError):  # only deleted
+                if self._topics[topic.name] is topic:
+                    self._restart(self._catalog.get(topic.name))
 
     def _restart(self, topic: TopicState) -> None:
         numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
@@ -303,8 +343,8 @@ class KafkaMember:
                     self._ends[key] = event.offset()
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
                 rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
-            else:
-                self._error = self._error or _member_failure(error, self._name)
+            elif not isinstance(failed := _member_failure(error, self._name), KafkaTimeoutError):  # else it retries
+                self._error = self._error or failed
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
@@ -332,6 +372,8 @@ class KafkaMember:
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         """Return the next partition with fetched records before its end in `ends`, or None."""
         for run in self._runs:
+            if any(run is one for one in self._unchecked_runs):
+                break
             if _key_of_run(run) not in self.paused and (
                 ends is None or run.columns.offsets[0] < ends.get(_key_of_run(run), 0)
             ):
@@ -354,11 +396,15 @@ class KafkaMember:
         }
 
     def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
-        if ends is not None and self._is_at(ends):
-            self._has_tried = False
-            self.commit_confirmed()
-            return False
-        is_starting = not self._first_fetch.passed() and not self._has_fetched_all()
+        try:
+            if ends is not None and self._is_at(ends):
+                self._has_tried = False
+                self.commit_confirmed()
+                return False
+        except KafkaTimeoutError:
+            if not deadline.passed():
+                raise
+        is_starting = not self._first_fetch.passed() and not self._has_fetched_all() and calls.allowance() > 0
         if deadline.passed() and self._has_tried and not is_starting:
             self._has_tried = False
             self._auto_commit()
@@ -390,14 +436,13 @@ class KafkaMember:
         if not self._names:
             return True
         try:
-            group = self._described()
+            is_stable, members = self._described()
         except GroupNotFoundError:  # this is its first member, and it has not joined yet
             return False
-        others = [one.assignment.topic_partitions for one in group.members if one.member_id != self.member_id]
-        taken = {*self.owned, *((one.topic, one.partition) for keys in others for one in keys)}
+        has_joined = members.pop(self.member_id, None) is not None
+        taken = {*self.owned, *chain.from_iterable(members.values())}
         missing = {key[0] for key in ends if key[0] in self._names and key not in taken}
-        has_joined = len(others) < len(group.members)
-        return has_joined and group.state is ConsumerGroupState.STABLE and all(map(self._is_deleted, missing))
+        return has_joined and is_stable and all(map(self._is_deleted, missing))
 
     def _is_deleted(self, name: str) -> bool:
         """Return whether a topic was deleted since `end_offsets`, even if a new one has its name."""
@@ -496,16 +541,7 @@ class KafkaMember:
     def commit(
         self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str], *, is_explicit: bool
     ) -> None:
-        if self._writer is None or not is_explicit or not offsets:
-            self._commit(offsets, metadata)
-            return
-        self._write(self._writer, MemberOffsets(self, offsets, metadata), CALL_SECONDS)
-
-    def _write(self, writer: Writer, offsets: MemberOffsets, timeout: float) -> None:
-        commit = Commit()
-        commit.member_offsets = offsets
-        writer.commit_transaction(commit, timeout)
-        self.record_commit(offsets.offsets)
+        self._commit(offsets, metadata)
 
     def _confirmed(self) -> dict[PartitionKey, int]:
         """Return the offsets that the member commits without being asked."""
@@ -513,43 +549,51 @@ class KafkaMember:
 
     def _auto_commit(self) -> None:
         """Commit the confirmed positions, if the cluster can do that now."""
-        offsets = self._confirmed()
         try:
-            if self._writer is None or not offsets:
-                self._commit(offsets)
-            else:
-                self._write(self._writer, MemberOffsets(self, offsets), AUTO_COMMIT_SECONDS)
+            self._commit_existing(self._confirmed(), AUTO_COMMIT_SECONDS)
         except _TRANSIENT as error:
             rarely.warning("group %r: an automatic commit failed: %s", self.group_id, error)
         self._next_commit = Deadline(self._config.settings["auto_commit_interval_ms"] / 1000)
 
     def commit_confirmed(self) -> bool:
         try:
-            self._commit(self._confirmed())
+            self._commit_existing(self._confirmed())
         except FencedMemberError as error:
             log().warning("%s; the records since the last commit are delivered again", error)
             return False
         return True
 
-    def _commit(self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str] | None = None) -> None:
-        if not offsets:
-            return
-        self.refuse_replaced(offsets)
-        texts = metadata or {}
-        requested = [TopicPartition(*key, offset, texts.get(key, "")) for key, offset in offsets.items()]
-        if self._writer is not None:
-            self._writer.settle(CALL_SECONDS)  # an automatic commit that timed out must not replace this one
-        for result in self._consumer.commit(offsets=requested, asynchronous=False):
-            if result.error is not None:
-                raise failure(result.error, f"{self._name}: committing offsets")
+    def _commit_existing(self, offsets: Mapping[PartitionKey, int], timeout: float = CALL_SECONDS) -> None:
+        """Commit offsets, except those of topics that were deleted."""
+        try:
+            self._commit(offsets, {}, timeout)
+        except UnknownTopicError:
+            deleted = {topic.name for topic in self._replaced({self._topics[name] for name, _ in offsets})}
+            self._commit({key: at for key, at in offsets.items() if key[0] not in deleted}, {}, timeout)
+
+    def _commit(
+        self, offsets: Mapping[PartitionKey, int], texts: Mapping[PartitionKey, str] = {}, timeout: float = CALL_SECONDS
+    ) -> None:
+        """Commit offsets. Only the writer keeps to a timeout, and notices a silent leader."""
+        if offsets and self._writer is not None:
+            commit = Commit()
+            commit.member_offsets = MemberOffsets(self, offsets, texts)
+            try:
+                self._writer.commit_transaction(commit, timeout)
+            except OutcomeUnknownError as error:  # unlike records, offsets may simply be committed again
+                raise KafkaTimeoutError(f"{self._name}: committing offsets: {error.__cause__ or error}") from error
+        elif offsets:
+            self.refuse_replaced(offsets)
+            requested = [TopicPartition(*key, at, texts.get(key, "")) for key, at in offsets.items()]
+            for result in self._consumer.commit(offsets=requested, asynchronous=False):
+                if result.error is not None:
+                    raise failure(result.error, f"{self._name}: committing offsets")
         self.record_commit(offsets)
 
     def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
         """Raise `FencedMemberError` if a topic was recreated since it was read. Kafka would accept stale offsets."""
         read = {name: self._topics[name] for name, _ in keys if name in self._topics}
-        identified = self._ids_checked_at
-        self._restart_replaced(read)
-        self._ids_checked_at = identified  # other topics may still be due
+        self._restart_replaced(self._replaced(read.values()))
         for name, topic in read.items():
             if self._topics[name] is not topic:
                 raise FencedMemberError(
@@ -576,7 +620,16 @@ class KafkaMember:
     def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
         """Look up the group's offsets, which are negative where it has none."""
         partitions = [TopicPartition(*key) for key in keys]
-        found: list[TopicPartition] = self._consumer.committed(partitions, timeout) if partitions else []
+        deadline, found = Deadline(min(timeout, calls.allowance())), list[TopicPartition]()
+        limit = PROBE_SECONDS if self._cluster.server and self._cluster.server.is_replicated else timeout
+        while partitions and not found:
+            try:
+                found = self._consumer.committed(partitions, min(deadline.left(), limit))
+            except KafkaTimeoutError as late:
+                if deadline.passed():
+                    raise calls.timed_out(str(late)) from late
+                self._follow_leader()
+                clock.sleep(POLL_SECONDS)
         for one in found:
             if one.error is not None and not isinstance(error := failure(one.error, self._name), _DELETED):
                 raise error
@@ -584,16 +637,19 @@ class KafkaMember:
 
     def members(self) -> dict[str, list[model.TopicPartition]]:
         """Return all members, with their partitions."""
-        return {
-            member.member_id: sorted(
-                model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions
-            )
-            for member in self._described().members
-        }
+        return self._described()[1]
 
-    def _described(self) -> Any:
+    def _described(self) -> tuple[bool, dict[str, list[model.TopicPartition]]]:
+        """Return whether the group is stable, and its members. The library may abort if its request times out."""
         name = self.group_id
-        return self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
+        if self._cluster.server is not None:
+            (info,) = extensions.call(self._cluster.server, Admin.groups, [name])
+            return info.state == "Stable", {one.member_id: sorted(one.partitions) for one in info.members}
+        group = self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
+        return group.state is ConsumerGroupState.STABLE, {
+            member.member_id: _names((one.topic, one.partition) for one in member.assignment.topic_partitions)
+            for member in group.members
+        }
 
 
 def _new_consumer(cluster: KafkaCluster, config: MemberConfig, protocol_settings: dict[str, Any]) -> ConsumerClient:

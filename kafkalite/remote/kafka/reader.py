@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
 from kafkalite.backend import Fetched, Range, Source, Topics
+from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
@@ -133,6 +134,7 @@ class KafkaReader:
         self._ids_checked_at: float | None = None
         self._needs_id_check = False
         """Whether records were fetched since the last one was delivered."""
+        self._id_check = calls.Resumable()
         self._last: dict[PartitionKey, Any] = {}
         """The last message that was fetched of each partition."""
         self._unverified: set[PartitionKey] = set()
@@ -143,7 +145,10 @@ class KafkaReader:
         """The errors of the consumer's connections since the last message."""
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
-        self._fill(Deadline(timeout if self._follow else None))
+        if self._follow:
+            calls.following(deadline := Deadline(timeout), self._fill, deadline)
+        else:
+            self._fill(Deadline(None))
         try:
             found = decode(self._runs[0])
         except KafkaliteError:
@@ -169,10 +174,13 @@ class KafkaReader:
             self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
+            silence = clock.monotonic() - max(self._received_at, self._ids_checked_at or 0)
+            if silence > WAIT_SECONDS and calls.allowance() <= calls.GRACE_SECONDS and not self._is_idle():
+                self._check_topic_ids()  # past the caller's deadline, wait only for a cluster that responds
             if not self._runs and self._follow and self._wait is not None:
                 self._wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
         if self._needs_id_check and is_id_check_due(self._cluster, self._ids_checked_at):
-            self._check_topic_ids()
+            self._id_check.run(self._check_topic_ids, is_repeatable=True)
         self._needs_id_check = False
 
     def _check_topic_ids(self) -> None:
@@ -210,13 +218,16 @@ class KafkaReader:
             self._received_at = clock.monotonic()
         elif not self._follow and clock.monotonic() - self._received_at > CALL_SECONDS:
             raise KafkaTimeoutError(f"{self._cluster.name} has sent nothing for {CALL_SECONDS:g} s: is it reachable?")
+        else:
+            self._cluster.follow_leader(consumer, next(iter(self._unfinished)))
         if messages and self._codes & DISCONNECTED and self._last:  # reconnected: restart at the last messages
             self._close()
             return
         if messages:
             self._codes.clear()
         if self._follow and clock.monotonic() - self._checked_growth_at > GROWTH_SECONDS:
-            self._add_partitions(consumer)
+            with suppress(KafkaTimeoutError):  # the messages must not be lost
+                self._add_partitions(consumer)
         try:
             errors = [
                 self._take(consumer, partition_key, list(some))
@@ -284,7 +295,7 @@ class KafkaReader:
         wanted = messages if end is None else [message for message in messages if message.offset() < end]
         if wanted:
             self._queue(partition_key, wanted)
-        is_finished = bool(reached) and not self._follow and self._is_end(partition_key, reached[-1])
+        is_finished = bool(reached) and not self._follow and calls.unlimited(self._is_end, partition_key, reached[-1])
         if is_finished or (end is not None and messages and messages[-1].offset() >= end - 1):
             del self._unfinished[partition_key]
             consumer.pause([TopicPartition(*partition_key)])

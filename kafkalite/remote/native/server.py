@@ -5,7 +5,6 @@ A method of `Topics` or `Admin` that is not implemented here is sent to the serv
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Admin, Topics
@@ -71,12 +70,8 @@ class ServerTopics:
             extensions.call(self._connection, Topics.choose_partitions, topic, partitions)
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
-        alter = partial(extensions.call, self._connection, Topics.alter, topic, settings, partitions)
-        if settings.get("key_index"):
-            self.current(topic)  # fails in time if the server is down
-            alter(timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS)
-        else:
-            alter()
+        silence = MAX_CHANGE_SECONDS if settings.get("key_index") else None
+        extensions.call(self._connection, Topics.alter, topic, settings, partitions, silence=silence)
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
         rows = extensions.call(self._connection, Topics.scheduled, topic, after)
@@ -145,10 +140,7 @@ class ServerAdmin:
         extensions.call(self._connection, Admin.flush, None, timeout=timeout)
 
     def compact(self, purge: bool) -> CompactReport:
-        self.ping()  # fails in time if the server is down
-        report = extensions.call(
-            self._connection, Admin.compact, purge, timeout=MAX_CHANGE_SECONDS, silence=MAX_CHANGE_SECONDS
-        )
+        report = extensions.call(self._connection, Admin.compact, purge, silence=MAX_CHANGE_SECONDS)
         return report._replace(problems=tuple(report.problems))
 
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:

@@ -7,6 +7,7 @@ and joins under a new id when it next needs records.
 
 import math
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
@@ -94,7 +95,7 @@ class ServerShareMember:
     # Exchanging
 
     def exchange(self, exchange: Exchange) -> None:
-        """Make one attempt. If no leader responds, `wait` backs off, and gives up after a minute."""
+        """Make one attempt. If no leader responds, `wait` backs off."""
         retries = Retries(self._connection, DEFAULT_TIMEOUT)
         try:
             with retries:
@@ -124,7 +125,7 @@ class ServerShareMember:
         until_ms = clock.boot_ms() + self._settings.acquire_timeout_ms  # the server's lock starts later
         try:
             self._connection.renew_login(self._link, deadline)
-            response = self._link.call(SHARE, request, deadline, SHARE.last)
+            response = self._link.call(SHARE, request, deadline, SHARE.last, DEFAULT_TIMEOUT)  # it holds the locks
             failure = None if response.failure is None else error_of(response.failure)
             if isinstance(failure, NotLeaderError | FencedMemberError):
                 raise NotLeaderError(str(failure))
@@ -174,8 +175,9 @@ class ServerShareMember:
         """Return whether to try an exchange, and whether all records before the ends are finished."""
         if self._outage is not None:
             outage, self._outage = self._outage, None  # after its KafkaTimeoutError, the next call starts over
-            outage.wait()
-            self._outage = outage
+            with suppress(*([KafkaTimeoutError] if ends is None else [])):  # only a read with an end gives up
+                outage.wait()
+                self._outage = outage
             return not deadline.passed(), False
         request = ShareRequest(
             action=ShareAction.WAIT, group_id=self._group_id, member_id=self.member_id, ends=_numbers(ends),

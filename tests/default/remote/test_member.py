@@ -70,6 +70,15 @@ def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
         assert [record.value for record in group.records(until="end")] == [b"a", b"b"]
 
 
+def test_a_deleted_topic_does_not_prevent_the_last_commit(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
+    for name in "ab":
+        served.topic(name).append(b"x")
+    with cluster.consumer_group("g", ["a", "b"]) as group:
+        assert len(list(group.records(until=None, max_records=2))) == 2
+        served.delete_topic("a")
+    assert [(one.topic, one.committed) for one in served.admin.groups("g")[0].partitions] == [("b", 1)]
+
+
 def test_what_the_client_library_would_change_is_refused(plain: kafkalite.Store) -> None:
     topic = plain.topic("t")
     with plain.producer() as producer:
