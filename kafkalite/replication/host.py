@@ -210,7 +210,7 @@ class Host:
 
     def _run_store(self, etcd: Etcd) -> bool:
         """Run with this host's store; return whether it needs a copy of the leader's instead."""
-        self._published, self._problem = None, ""
+        self._published = None
         with self._serving_status("waits for the cluster"):
             record = self._record_or_bootstrap(etcd)
             if self._ending.is_set():
@@ -439,7 +439,8 @@ class Host:
                 outcome.set_exception(error)
             except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
                 rarely.warning("%s has not received a copy yet: %s", self.path, str(error))
-                self._problem = f"it has not received a copy yet: {error}"
+                if isinstance(error, KafkaliteError) or not self._problem:  # a lost connection would hide the cause
+                    self._problem = f"it has not received a copy yet: {error}"
                 self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
             finally:
                 self._role = WAITS_FOR_COPY
@@ -457,6 +458,7 @@ class Host:
                     log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, hint)
             turn.acquire()  # a copy in progress finishes, and no other one begins
         if outcome.done():
+            self._problem = ""
             outcome.result()
 
     def _is_copied(self, connection: ReplicationConnection, hello: Message, etcd: Etcd) -> bool:

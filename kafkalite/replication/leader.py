@@ -21,7 +21,6 @@ from kafkalite.errors import (
     NotLeaderError,
     OutcomeUnknownError,
     StoreBusyError,
-    StoreFullError,
 )
 from kafkalite.log import ERROR, Outage, log
 from kafkalite.replication import copying
@@ -158,7 +157,7 @@ class Leader:
                 self.reserve_bytes = 0
                 if any(answers()) or not answers():  # `confirm` deals with followers that are silent
                     return size
-        raise StoreFullError("the disks of the followers are full: free space or delete records, then try again")
+        return 0
 
     def confirm(self, end: int, chain: int) -> None:
         """See `Leadership`."""

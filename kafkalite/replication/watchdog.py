@@ -102,7 +102,7 @@ class Watchdog:
             except StoreBusyError:
                 pass
             except StoreFullError:
-                self._error = "its disk is full: free space, or delete records"
+                self._error = "its disk or its store is full: free space, or delete records"
                 if is_cleaning.acquire(blocking=False):  # a follower would keep deleted records until its next cleaning
                     cleaner_of(self._engine).start(then=is_cleaning.release)
             except (KafkaliteError, OSError):

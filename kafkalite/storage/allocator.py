@@ -108,6 +108,16 @@ class Allocator:
                 return None  # the new segment may have room
         return attempt(priority)
 
+    def clean_for_followers(self, effort: Effort | None, needed: int, deadline: Deadline) -> None:
+        """On a leader whose followers are full: try the next effort, or raise `StoreFullError` if none is left."""
+        if effort is None or self.cleaning_thread == threading.get_ident():
+            raise StoreFullError(
+                "the followers are full, by their disks or by max_store_bytes: free space or delete records, then try "
+                "again"
+            )
+        with contextlib.suppress(StoreBusyError):
+            self.on_full(effort, needed, min(deadline.left(), TIMEOUT))
+
     def restore_reserve(self) -> None:
         """At opening: take back what a rebuild has used, if possible. Its index may be larger than the old one."""
         with contextlib.suppress(StoreFullError, StoreBusyError):
@@ -209,7 +219,7 @@ class Allocator:
         """On a follower: prepare the next segment with at least this size."""
         needed, deadline = size - segment.HEADER_SIZE - frame.HEADER_SIZE, Deadline(TIMEOUT)
         try:
-            self.make_room(needed, Priority.APPEND, deadline, patience=0)
+            self.make_room(needed, Priority.APPEND, deadline, patience=SHORT_TIMEOUT / 4)
         except StoreFullError:
             if size > segment.FIRST_SIZE:  # an election or a deletion asks for no more
                 raise

@@ -133,6 +133,10 @@ class NeedsReclaiming(NeedsSpace):
     """The next operation would leave less than its `min_free`, unless a cleaning frees more."""
 
 
+class NeedsSpaceOnFollowers(NeedsSpace):
+    """No follower has room for the next segment. Only the leader can move the batches that keep theirs in use."""
+
+
 class Trim(Operation):
     """Raises log start offsets. That concerns no reader that waits, so it wakes none."""
 
@@ -462,6 +466,8 @@ class Committer:
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
             size = self.leadership.reserve([size, segment.least_size(needed)] if operation.priority else [size])
+            if not size:
+                raise NeedsSpaceOnFollowers(needed, operation)
         try:
             self._journal.check_linked(segment.number_of(group.tail))
             end, chain = frame.encode_end(group.durable, group.chain, group.tail)

@@ -40,8 +40,16 @@ from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record
 from kafkalite.storage import catalog, opening, space
-from kafkalite.storage.allocator import Allocator
-from kafkalite.storage.commit import Barrier, Committer, Decide, NeedsReclaiming, NeedsSpace, Trim
+from kafkalite.storage.allocator import Allocator, Effort
+from kafkalite.storage.commit import (
+    Barrier,
+    Committer,
+    Decide,
+    NeedsReclaiming,
+    NeedsSpace,
+    NeedsSpaceOnFollowers,
+    Trim,
+)
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import checkpoint, index, key_index
 from kafkalite.storage.index.index import Positions
@@ -249,11 +257,13 @@ class Engine:
 
     def _submit_again(self, operations: Sequence[Operation], error: Exception, deadline: Deadline) -> None:
         """Make room, or repair an earlier failed flush; then submit the operations again."""
-        has_retried = False
+        has_retried, efforts = False, iter(Effort)
         while True:
             if isinstance(error, NeedsReclaiming):
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
+            elif isinstance(error, NeedsSpaceOnFollowers):
+                self.allocator.clean_for_followers(next(efforts, None), error.needed, deadline)
             elif isinstance(error, NeedsSpace):
                 self.allocator.make_room(error.needed, error.operation.priority, deadline)
             elif has_retried or not self._retry_failed_flush(deadline):

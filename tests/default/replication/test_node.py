@@ -503,8 +503,7 @@ def test_a_segment_is_as_large_as_a_follower_has_room_for(
         pool.map(follow, followers, (10, 20))
         try:
             assert leader.reserve([30, 20, 10]) == 20
-            with pytest.raises(StoreFullError, match="followers"):
-                leader.reserve([30])
+            assert not leader.reserve([30])
         finally:
             leader.stop("test")
 
