@@ -26,6 +26,7 @@ from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
 from kafkalite.system import disk
+from kafkalite.system.locks import SegmentLocks
 from tests.default.replication.test_scrubber import MARKS, file_with, filled, flip
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until
@@ -324,3 +325,39 @@ def test_a_new_connection_of_the_leader_ends_a_copy_that_has_stalled(
     healthy.start("c")
     wait_until_replaced(healthy, "c", copy)
     stalled[0].close()
+
+
+def test_a_slow_copy_does_not_fill_the_other_follower(
+    hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader moves no batches out of retained segments. A follower may reach the bound before the leader does."""
+    bound = 12 << 20
+    kafkalite.connect(f"{tmp_path}/a/", max_store_bytes=bound).close()
+    hosts.start("abc")
+    until(lambda: not hosts.problems())
+    engine = hosts.node("a").engine
+    monkeypatch.setattr(engine.space, "used_bytes", lambda: 0)
+    with kafkalite.connect(tmp_path / "a") as store, contextlib.closing(SegmentLocks(engine.place.file)) as locks:
+        locks.retain(0)
+        kept, queue = store.topic("kept"), store.topic("queue")
+        for _ in range(2 * bound // 200_000):
+            kept.append(b"in every segment")
+            queue.delete_records({0: queue.append(random.randbytes(200_000)).offset})
+
+
+def test_the_status_keeps_the_reason_why_a_copy_failed(
+    healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader ends the next connection, and pauses."""
+    errors = [StoreFullError("the disk is full")]
+    receive = Mock(side_effect=lambda *_, **__: _raise(errors.pop() if errors else ConnectionError("closed")))
+    monkeypatch.setattr(copying, "receive", receive)
+    healthy.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    healthy.start("c")
+    until(lambda: receive.call_count > 1)
+    assert "the disk is full" in healthy.problems()["c"]
+
+
+def _raise(error: Exception) -> None:
+    raise error
