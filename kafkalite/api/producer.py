@@ -157,6 +157,7 @@ class Producer:
         self._topics = topics
         self.settings = dict(settings)
         self._linger: float = settings["linger_ms"] / 1000
+        self._max_block: float = settings["max_block_ms"] / 1000
         self._batch_size: int = settings["batch_size"]
         self._delivery_timeout: float = settings["delivery_timeout_ms"] / 1000
         self._waits_for_acks = str(settings["acks"]) != "0"
@@ -194,7 +195,7 @@ class Producer:
     def _claim(self) -> None:
         """Claim the transactional id, if there is one."""
         try:
-            self._writer.claim(self.settings["max_block_ms"] / 1000)
+            self._writer.claim(self._max_block)
         except BaseException:
             self._closed = True
             raise
@@ -284,7 +285,7 @@ class Producer:
                 key = target.serialize_key(key)
             size += len(key) if key is not None else 0
         if key is None and target.buffer.topic.is_compacted:
-            target.encoder.refuse_missing_key()
+            target.encoder.refuse_missing_key(self._max_block)
         token: object = next(tokens)
         batches = target.open
         if delay is not None or deliver_at is not None:
@@ -299,7 +300,7 @@ class Producer:
             try:
                 target.buffer.topic.log_id(partition)
             except UnknownPartitionError:
-                target.encoder.check_partition(partition := plain(partition))
+                target.encoder.check_partition(partition := plain(partition), self._max_block)
         while True:
             if (chosen := partition) is None:
                 chosen = target.buffer.sticky if key is None else target.partitions[key]
@@ -338,7 +339,7 @@ class Producer:
         return True
 
     def _refresh_topic(self, target: _SendTarget) -> None:
-        calls.within(Deadline(self.settings["max_block_ms"] / 1000), self._backend.topics.recent, target.buffer.topic)
+        calls.within(Deadline(self._max_block), self._backend.topics.recent, target.buffer.topic)
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
@@ -347,7 +348,9 @@ class Producer:
         self._refuse_transactional()
         handle: Any = topic
         if isinstance(topic, str):
-            handle = self._handles.get(topic) or self._handles.setdefault(topic, self._topics(topic))
+            handle = self._handles.get(topic) or self._handles.setdefault(
+                topic, calls.within(Deadline(self._max_block), self._topics, topic)
+            )
         encoder = encoder_of(handle, self._backend)
         with self._queue.lock:
             buffer = self._buffers.get(encoder.state) or self._buffers.add(encoder.state, _Buffer(encoder))
@@ -373,7 +376,7 @@ class Producer:
     def _checked_size(self, target: _SendTarget, size: int, timestamp_ms: int, pairs: HeaderTuple | None) -> int:
         """Validate a record, and return what it adds to the size of its batch."""
         self._writer.validate((timestamp_ms,), (pairs or (),), False)
-        target.encoder.check_size(size)
+        target.encoder.check_size(size, self._max_block)
         target.max_bytes = target.buffer.topic.max_record_bytes
         return size + RECORD_OVERHEAD
 
@@ -503,7 +506,7 @@ class Producer:
         target = self._recent_target(topic)
         buffer = target.buffer
         if partition is not None:
-            target.encoder.check_partition(partition := plain(partition))
+            target.encoder.check_partition(partition := plain(partition), self._max_block)
         due_ms = due_time(delay, deliver_at, self._writer)
         streams = [
             None if column is None else iter(checked_column(column))
@@ -541,7 +544,7 @@ class Producer:
     ) -> list[PendingBatch]:
         values, keys, headers, stamps = taken
         assert values is not None
-        columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first)
+        columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first, max_block=self._max_block)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
         expires = clock.monotonic() + self._delivery_timeout
         batches: list[PendingBatch] = []
@@ -595,7 +598,7 @@ class Producer:
             self._transaction = transaction
             self._targets = {}  # so that `send` must look up its target, and notices the transaction
         try:
-            self._flush(Deadline(self.settings["max_block_ms"] / 1000))
+            self._flush(Deadline(self._max_block))
         except BaseException:
             self._end_transaction()
             raise
@@ -639,7 +642,7 @@ class Producer:
         if self._has_memory():
             return
         limit: int = self.settings["buffer_memory"]
-        deadline = Deadline(self.settings["max_block_ms"] / 1000)
+        deadline = Deadline(self._max_block)
         self._seal_all()
         error = self._queue.commit_until(lambda: self._queue.bytes <= limit, deadline)
         if self._queue.bytes > limit:

@@ -474,13 +474,13 @@ class Transaction:
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate((stamp,), (pairs or (),), is_conditional)
             size = record_size(raw_key, raw, pairs)
-            encoder.check_size(size)
+            encoder.check_size(size, self._max_block)
             size += RECORD_OVERHEAD + (HEADER_OVERHEAD * len(pairs) if pairs else 0)
             self._check_size(size + MAX_OVERHEAD)
             if partition is None:
                 partition = self._batches.choose(encoder, raw_key) if len(log_ids) > 1 else 0
             else:
-                encoder.check_partition(partition)
+                encoder.check_partition(partition, self._max_block)
             if expected_key_offset is not None:
                 log_id = state.log_ids[partition]
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
@@ -579,10 +579,12 @@ class Transaction:
             if expected_end_offset is not None:
                 encoder.check_expected(expected_end_offset, partition)
             if partition is not None:
-                encoder.check_partition(partition)
+                encoder.check_partition(partition, self._max_block)
             keys = keys if expected_key_offset is None or keys is None else list(keys)
             due_ms = due_time(delay, deliver_at, self._writer)
-            columns = encoder.columns(values, keys, headers, timestamps_ms, due_ms, validate=validate)
+            columns = encoder.columns(
+                values, keys, headers, timestamps_ms, due_ms, validate=validate, max_block=self._max_block
+            )
             self._check_open()  # the iterable may have ended the transaction
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
@@ -713,8 +715,10 @@ class Transaction:
         self._check_open()
         found = self._encoders.get(topic) if isinstance(topic, (Topic, str)) else None
         if found is None:
-            found = encoder_of(self._topics(topic) if isinstance(topic, str) else topic, self._backend)
-            self._backend.topics.recent(found.state)
+            deadline = Deadline(self._max_block)
+            handle = calls.within(deadline, self._topics, topic) if isinstance(topic, str) else topic
+            found = encoder_of(handle, self._backend)
+            calls.within(deadline, self._backend.topics.recent, found.state)
             self._encoders[topic] = found
         return found
 

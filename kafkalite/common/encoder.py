@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
+from kafkalite.common import calls
 from kafkalite.common.operation import NO_RECORD, Expectation
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
@@ -110,7 +111,7 @@ def missing_key(state: TopicState) -> InvalidRecordError:
 class TopicEncoder(Generic[K, V]):
     """Turns keys and values of one topic into batches. Threads may share it.
 
-    `current` updates the topic's state: another process may have added partitions.
+    `current` updates the topic's state: another process may have added partitions. `max_block` limits that, in seconds.
     """
 
     def __init__(
@@ -141,21 +142,21 @@ class TopicEncoder(Generic[K, V]):
         self._plan = (settings, self.state.max_record_bytes, attributes, codec)
         return self._plan
 
-    def check_partition(self, partition: int) -> None:
+    def check_partition(self, partition: int, max_block: float | None = None) -> None:
         """Raise `UnknownPartitionError` unless the topic has this partition now."""
         try:
             self.state.log_id(partition)
         except UnknownPartitionError:
-            self._refreshed().log_id(partition)
+            self._refreshed(max_block).log_id(partition)
 
-    def check_size(self, size: int) -> None:
+    def check_size(self, size: int, max_block: float | None = None) -> None:
         """Raise `RecordTooLargeError` unless the topic allows a record of this size now."""
-        if size > self.state.max_record_bytes and size > self._refreshed().max_record_bytes:
+        if size > self.state.max_record_bytes and size > self._refreshed(max_block).max_record_bytes:
             raise too_large(self.state, size)
 
-    def refuse_missing_key(self) -> None:
+    def refuse_missing_key(self, max_block: float | None = None) -> None:
         """Raise `InvalidRecordError` if records need a key now."""
-        if self.state.is_compacted and self._refreshed().is_compacted:
+        if self.state.is_compacted and self._refreshed(max_block).is_compacted:
             raise missing_key(self.state)
 
     def _refresh_partitions(self) -> None:
@@ -163,9 +164,11 @@ class TopicEncoder(Generic[K, V]):
         self._refreshed()
         self._is_unused = False
 
-    def _refreshed(self) -> TopicState:
+    def _refreshed(self, max_block: float | None = None) -> TopicState:
         """Refresh the topic's state before rejecting a record, since another process may have changed a setting."""
-        return self._current(self.state)
+        if max_block is None:
+            return self._current(self.state)
+        return calls.within(clock.Deadline(max_block), self._current, self.state)
 
     def partition_of(self, key: bytes) -> int:
         """Return the partition that Kafka's default partitioner assigns to the key."""
@@ -367,6 +370,7 @@ class TopicEncoder(Generic[K, V]):
         *,
         validate: bool = True,
         first: int = 0,
+        max_block: float | None = None,
     ) -> "RawColumns":
         """Serialize and check whole columns; raises the error of the first invalid record, counting from `first`.
 
@@ -381,7 +385,7 @@ class TopicEncoder(Generic[K, V]):
             else serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
         )
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
-            self.refuse_missing_key()
+            self.refuse_missing_key(max_block)
         pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]
         stamps = None if timestamps_ms is None else _column_of_length(timestamps_ms, count, "timestamps_ms")
         if stamps is None and due_ms and count:
@@ -397,7 +401,7 @@ class TopicEncoder(Generic[K, V]):
         ):
             columns.stamps = list(map(check_timestamp, stamps))
         for size in columns.sizes_over(self.state.max_record_bytes):
-            self.check_size(size)
+            self.check_size(size, max_block)
         return columns
 
     def by_partition(self, columns: "RawColumns", partition: int | None) -> "list[tuple[int, RawColumns]]":

@@ -44,6 +44,7 @@ from kafkalite.protocol.extension import error_of
 from kafkalite.protocol.request_header import RequestHeader
 from kafkalite.remote import sasl
 from kafkalite.system import clock, descriptors, disk, network
+from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import is_readable
 from kafkalite.version import __version__
@@ -190,7 +191,7 @@ class ClusterConnection:
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
         self._brokers = self._seeds
         self._metadata_expiry = Deadline(None)
-        self._next_check = Deadline(0)
+        self._next_check = self._next_spare = Deadline(0)
         self._turns = count()
         self._avoided: dict[Address, Deadline] = {}
         """Brokers that have not responded since the last attempt to reach them. Others are tried first for a while."""
@@ -265,7 +266,7 @@ class ClusterConnection:
         if not calls.allowance():
             raise TimeoutError("timed out")
         pid = disk.process_id()
-        link = self._idle_link(pid) or self.open_leader(deadline)
+        link = self._idle_link(pid) or self._new_link(deadline)
         try:
             self._busy[link] = pid
             self.check_open()
@@ -363,6 +364,18 @@ class ClusterConnection:
                     return link
                 link.close()
         return None
+
+    def _new_link(self, deadline: Deadline) -> BrokerLink:
+        """Open a link to the leader. If the caller has too little time for that, a thread opens one for later calls."""
+        is_hurried = min(deadline.left(), calls.allowance()) < SILENCE_TIMEOUT
+        try:
+            return self.open_leader(deadline)
+        except TimeoutError:
+            if is_hurried and self._next_spare.passed():
+                self._next_spare = Deadline(SETUP_TIMEOUT)
+                thread = BackgroundThread("kafkalite-connect", lingers=False)
+                thread.after(0, lambda: self._ask_leader(Deadline(DEFAULT_TIMEOUT)))  # which leaves its link idle
+            raise
 
     def _next_broker(self) -> Address:
         brokers = [one for one in self._brokers if self._avoided.get(one, Deadline(0)).passed()] or self._brokers

@@ -21,7 +21,10 @@ from kafkalite.common import calls
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
 from kafkalite.remote import connection
 from kafkalite.remote.kafka import member
+from kafkalite.remote.kafka.topics import RemoteTopicStates
 from kafkalite.remote.native.server import ServerTopics
+from kafkalite.server.apis import fetch
+from kafkalite.system.clock import Deadline
 from tests.default.tasks.kit import declare
 from tests.kit.table import check_each
 
@@ -292,6 +295,73 @@ def test_send_looks_up_its_topic_for_max_block_ms(
     with cluster.producer(max_block_ms=1) as producer, ThreadPoolExecutor() as threads, silenced(server):
         for send in (partial(producer.send, topic, b"a"), partial(producer.send_many, topic, [b"a"])):
             assert isinstance(threads.submit(send).exception(PATIENCE), KafkaTimeoutError)
+
+
+@pytest.mark.parametrize("package", [kafkalite, kafkalite.aio], ids=["blocking", "asyncio"])
+@pytest.mark.parametrize("transactional_id", [None, "x"])
+def test_every_lookup_of_a_send_is_limited_by_max_block_ms(
+    server: kafkalite.Server, package: Any, transactional_id: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    allowances: list[float] = []
+
+    def silent(*_: Any, **__: Any) -> None:
+        allowances.append(calls.allowance())
+        raise calls.timed_out("silent")
+
+    async def play() -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            scene = Scene("", "", [], stack)
+            store = await scene.enter(package.connect(f"kafka://{server.bootstrap}"))
+            topic, stale = await done(store.topic("t", max_message_bytes=2000)), await done(store.topic("stale"))
+            sender = await scene.enter(store.producer(transactional_id=transactional_id, max_block_ms=30_000))
+            if transactional_id:
+                sender = await scene.enter(sender.transaction())
+            rows = [("t", b"", None), (stale, b"", None), (topic, b"", 7), (topic, bytes(3000), None)]
+            with monkeypatch.context() as patch:
+                patch.setattr(connection.ClusterConnection, "call", silent)
+                patch.setattr(RemoteTopicStates, "is_old", lambda _, state: state.name == "stale")
+                for target, value, partition in rows:
+                    for send, given in ((sender.send, value), (sender.send_many, [value])):
+                        with pytest.raises(KafkaTimeoutError):
+                            await done(send(target, given, partition=partition))
+
+    asyncio.run(play())
+    assert max(allowances) <= 30
+
+
+def test_short_calls_recover_although_connecting_takes_longer_than_each(
+    cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link, open_leader = cluster._backend.topics._connection, connection.ClusterConnection.open_leader
+
+    def slow(one: connection.ClusterConnection, deadline: Deadline) -> connection.BrokerLink:
+        if min(deadline.left(), calls.allowance()) < PATIENCE:
+            raise TimeoutError("timed out")
+        return open_leader(one, deadline)
+
+    monkeypatch.setattr(connection.ClusterConnection, "open_leader", slow)
+    link._trim(0)
+    for _ in range(PATIENCE):
+        with contextlib.suppress(KafkaTimeoutError):
+            cluster.flush(timeout=1)
+            return
+    pytest.fail("no call succeeded")
+
+
+def test_a_backlog_is_fetched_in_parts_that_a_slow_link_can_carry(
+    served: kafkalite.Store, cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A batch that is larger than a part still arrives, from any partition."""
+    limits, read = set[int](), fetch._read
+    monkeypatch.setattr(fetch, "_read", lambda request, *rest: limits.add(request.max_bytes) or read(request, *rest))
+    local = served.topic("t", partitions=8, max_message_bytes=8 << 20)
+    sizes = [900_000] * 6 + [6 << 20] * 2
+    for partition, size in enumerate(sizes):
+        local.append(bytes(size), partition=partition)
+    with cluster.consumer_group("g", topic := cluster.topic("t")) as group:
+        for records in (topic.read(), group.records(until="end")):
+            assert sorted(len(one.value) for one in records) == sizes
+    assert limits == {4 << 20}
 
 
 def test_a_callback_is_not_limited_by_its_poll(cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
