@@ -38,8 +38,11 @@ CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
 FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
 """For a replicated store. While the library connects to a silent host, it tries no other."""
-FETCH_BYTES: Final = 4 << 20
-"""The limit of a fetch, unless its first batch is larger. The library discards one that takes more than 60 seconds."""
+FETCH_SETTINGS: Final = {"fetch_max_bytes": 4 << 20, "fetch_queue_backoff_ms": 50}
+"""The library discards a fetch that takes more than 60 seconds, so they are small. A larger batch arrives by itself.
+
+By default it stops fetching for a second when its queue is full, which a fast reader empties much sooner.
+"""
 _HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[\w.-]+)(:\d{1,5})?")
 _FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
 """Connection errors that a retry cannot fix."""
@@ -169,7 +172,7 @@ class KafkaCluster:
         if self.server is not None and self.server.is_replicated:
             settings |= FAILOVER_SETTINGS
         if kind is ConsumerClient:
-            settings["fetch_max_bytes"] = FETCH_BYTES
+            settings |= FETCH_SETTINGS
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
             client = kind(self._settings | own | overrides)
