@@ -163,7 +163,7 @@ def _discard(place: Place) -> None:
     log().warning("%s is deleted to make room for a copy: two other replicas are in sync", place.path)
     empty = place.received / "empty"
     disk.make_directory(empty, 0o700)
-    (empty / DISCARDED_NAME).touch()
+    disk.close(disk.open_file(empty / DISCARDED_NAME, write=True, create=True))
     permissions.apply_access(empty, disk.access_of(place.path))
     _replace(place, empty, keeps_old=False)
 

@@ -150,14 +150,14 @@ class LeaderWatch:
     def wins(self, copy: str, record: LeadershipRecord, answers: Mapping[str, int], now: float) -> bool:
         """Return whether a replica takes over, given the `heard_epoch` of each other host that answered.
 
-        Without an answer it could replicate to nobody. A leader that answers only for itself gets one more timeout:
-        this host may have been paused, but the leader may also be unable to connect to anybody.
+        Without an answer it could replicate to nobody, so it deposes no other host. A leader that answers only for
+        itself gets one more timeout: this host may have been paused, but the leader may also be unable to connect.
         """
         hearing = {host for host, epoch in answers.items() if epoch >= record.epoch and not _is_vacant(copy, record)}
         if hearing == {host_of(record.leader)} and not self._is_postponed:
             self._silent_since, self._is_postponed = now, True
             return False
-        return bool(answers) and not hearing - {host_of(record.leader)}
+        return bool(answers or record.leader == copy) and not hearing - {host_of(record.leader)}
 
 
 def _is_vacant(copy: str, record: LeadershipRecord) -> bool:

@@ -29,7 +29,8 @@ Time decides when something is tried, never what is allowed. The rules:
     sent after the lookup arrived.
 11. Hand over. A leader whose disk hangs, fails or is full steps down if an in-sync replica and one more can write.
     It begins no segment that none of its followers has room for.
-12. Pre-vote. A replica takes over only if another host answers, and no follower hears a leader that reaches etcd.
+12. Pre-vote. A replica deposes a leader only if another host answers, and no follower hears a leader that reaches
+    etcd.
 13. Discard. A host deletes its store to make room for a copy only if the leader no longer waits for it, and two intact
     replicas are in sync.
 

@@ -132,3 +132,8 @@ def test_a_leader_whose_link_flaps_counts_as_silent_until_it_is_steady() -> None
     assert (watch.is_due("b", RECORD, 105.5, 3), watch.heard_epoch(105.5, 3)) == (True, 0)
     watch.hear(7, 106.5, 3)
     assert (watch.is_due("b", RECORD, 106.5, 3), watch.heard_epoch(106.5, 3)) == (False, 7)
+
+
+def test_a_leader_that_has_stepped_down_needs_no_answer() -> None:
+    """While two hosts are down, its clients then learn that there are not enough replicas."""
+    assert LeaderWatch().wins("a", RECORD, {}, 0)
