@@ -143,19 +143,20 @@ class Leader:
     def reserve(self, sizes: Sequence[int]) -> int:
         """See `Leadership`. A commit that no follower can store would keep every later epoch from opening."""
         with self.changed:
-            followers = [peer for peer in self.peers if peer.copy in self.record.in_sync and peer.is_live]
+            followers = {one: one.connection for one in self.peers if one.copy in self.record.in_sync and one.is_live}
             for size in sizes:
                 self.reserve_bytes, self.rules.round = size, (began := self.rules.round + 1)
                 self.changed.notify_all()
 
-                def answers(began: int = began) -> list[bool]:
-                    return [peer.state != FULL for peer in followers if peer.round >= began]
-
-                self.changed.wait_for(
-                    lambda: self.ended or any(answers()) or len(answers()) == len(followers), REPLICA_TIMEOUT
-                )
+                while not any(answers := [peer.state != FULL for peer in followers if peer.round >= began]):
+                    busy = [one for one, asked in followers.items() if one.round < began and one.connection is asked]
+                    if self.ended or all(self._is_silent(peer.copy) for peer in busy):
+                        break
+                    self.changed.wait(HEARTBEAT_SECONDS)  # a follower may have to clean first
+                    self._watchdog.record_progress()
                 self.reserve_bytes = 0
-                if any(answers()) or not answers():  # `confirm` deals with followers that are silent
+                self.check()
+                if any(answers) or not answers:  # `confirm` deals with followers that fail
                     return size
         return 0
 

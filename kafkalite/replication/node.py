@@ -337,7 +337,7 @@ class ReplicationNode:
         if message.kind in (PING, BLOCKED) and message.position:
             self._follower.publish(message.published)  # the index decides which segment is next
             try:
-                self.engine.allocator.prepare_for_leader(message.position)
+                self.engine.allocator.prepare_for_leader(message.position, self._record_progress)
             except StoreFullError:
                 self.watchdog.refused_bytes = message.position
                 return FULL

@@ -81,7 +81,14 @@ class Allocator:
 
     # Making room
 
-    def make_room(self, needed: int, priority: Priority, deadline: Deadline, patience: float = TIMEOUT) -> None:
+    def make_room(
+        self,
+        needed: int,
+        priority: Priority,
+        deadline: Deadline,
+        patience: float = TIMEOUT,
+        on_progress: Callable[[], object] = lambda: None,
+    ) -> None:
         """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
 
         Before an operation is refused or uses the reserve, all that can free space is tried, the cheapest first.
@@ -104,6 +111,7 @@ class Allocator:
                 disk.release_files(full)
             with contextlib.suppress(StoreFullError, StoreBusyError):
                 remedy()
+            on_progress()
             if self._next_number() != number and not deadline.passed():
                 return None  # the new segment may have room
         return attempt(priority)
@@ -215,11 +223,11 @@ class Allocator:
         self.announce(number, size, deadline.timeout())
         self.on_new_segment()
 
-    def prepare_for_leader(self, size: int) -> None:
+    def prepare_for_leader(self, size: int, on_progress: Callable[[], object]) -> None:
         """On a follower: prepare the next segment with at least this size."""
         needed, deadline = size - segment.HEADER_SIZE - frame.HEADER_SIZE, Deadline(TIMEOUT)
         try:
-            self.make_room(needed, Priority.APPEND, deadline, patience=SHORT_TIMEOUT / 4)
+            self.make_room(needed, Priority.APPEND, deadline, SHORT_TIMEOUT / 4, on_progress)
         except StoreFullError:
             if size > segment.FIRST_SIZE:  # an election or a deletion asks for no more
                 raise

@@ -25,7 +25,10 @@ class Leadership(Protocol):
         """Raise `NotLeaderError` or `NotEnoughReplicasError` before anything is written."""
 
     def reserve(self, sizes: Sequence[int]) -> int:
-        """Return the first of these sizes of the next segment that a follower has room for, or else 0."""
+        """Return the first of these sizes of the next segment that a follower has room for, or else 0.
+
+        Raises as `check`.
+        """
 
     def confirm(self, end: int, chain: int) -> None:
         """Return when all in-sync replicas have the journal up to `end` on disk; `chain` is its chain there.

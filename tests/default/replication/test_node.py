@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.errors import NotLeaderError, StoreFullError
+from kafkalite.errors import NotEnoughReplicasError, NotLeaderError, StoreFullError
 from kafkalite.replication import leader as leader_module
 from kafkalite.replication import node as node_module
 from kafkalite.replication.connection import (
@@ -573,3 +573,28 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
         commit.result(60)
     assert sorted(leader.record.in_sync) == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
     assert not leader.ended
+
+
+@pytest.mark.parametrize("is_cleaning", [False, True])
+def test_a_leader_waits_for_a_follower_that_makes_room_and_begins_no_segment_without_an_answer(
+    node: ReplicationNode, followers: list[ReplicationConnection], manual_clock: ManualClock,
+    monkeypatch: pytest.MonkeyPatch, *, is_cleaning: bool,
+) -> None:  # fmt: skip
+    monkeypatch.setattr(node_module, "ISOLATION_SECONDS", 100 * HOUR)
+    leader, (_, follower) = node.leader, followers
+    assert leader is not None
+    with ThreadPoolExecutor() as pool:
+        reserving = pool.submit(leader.reserve, [30])
+        try:
+            while follower.receive().position != 30:
+                follower.send(Message(ACK, 2, position=leader.rules.end.position))
+            for _ in range(3):
+                manual_clock.jump(HOUR / 2)
+                if is_cleaning:
+                    report_progress(leader, 1, follower)
+            if is_cleaning:
+                follower.send(Message(ACK, 2, position=leader.rules.end.position, body=FULL))
+            with contextlib.nullcontext() if is_cleaning else pytest.raises(NotEnoughReplicasError):
+                assert reserving.result(60) == 0
+        finally:
+            leader.stop("test")

@@ -121,7 +121,7 @@ def test_a_check_changes_nothing(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "store")
     engine = engine_of(store)
     for _ in range(2):
-        engine.allocator.prepare_for_leader(1000)
+        engine.allocator.prepare_for_leader(1000, lambda: None)
         before = engine.positions()
         engine.check_disk(60)
         assert engine.positions() == before

@@ -327,20 +327,24 @@ def test_a_new_connection_of_the_leader_ends_a_copy_that_has_stalled(
     stalled[0].close()
 
 
+@pytest.mark.full
 def test_a_slow_copy_does_not_fill_the_other_follower(
     hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader moves no batches out of retained segments. A follower may reach the bound before the leader does."""
-    bound = 12 << 20
+    bound = 20 << 20
     kafkalite.connect(f"{tmp_path}/a/", max_store_bytes=bound).close()
     hosts.start("abc")
     until(lambda: not hosts.problems())
     engine = hosts.node("a").engine
-    monkeypatch.setattr(engine.space, "used_bytes", lambda: 0)
+    used_bytes = engine.space.used_bytes
+    monkeypatch.setattr(engine.space, "used_bytes", lambda: used_bytes() - bound // 4)
+    for name in ("REPLICA_TIMEOUT", "CONFIRM_TIMEOUT"):  # all hosts clean in this process
+        monkeypatch.setattr(leader, name, 3600.0)
     with kafkalite.connect(tmp_path / "a") as store, contextlib.closing(SegmentLocks(engine.place.file)) as locks:
         locks.retain(0)
         kept, queue = store.topic("kept"), store.topic("queue")
-        for _ in range(2 * bound // 200_000):
+        for _ in range(bound // 150_000):
             kept.append(b"in every segment")
             queue.delete_records({0: queue.append(random.randbytes(200_000)).offset})
 
