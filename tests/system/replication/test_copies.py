@@ -14,7 +14,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError, StoreFullError
-from kafkalite.replication import copying, leader, scrubber
+from kafkalite.replication import copying, leader, scrubber, watchdog
 from kafkalite.replication import host as host_module
 from kafkalite.replication import node as node_module
 from kafkalite.replication.etcd import Etcd
@@ -341,6 +341,7 @@ def test_a_slow_copy_does_not_fill_the_other_follower(
     monkeypatch.setattr(engine.space, "used_bytes", lambda: used_bytes() - bound // 4)
     for name in ("REPLICA_TIMEOUT", "CONFIRM_TIMEOUT"):  # all hosts clean in this process
         monkeypatch.setattr(leader, name, 3600.0)
+    monkeypatch.setattr(watchdog, "STALL_SECONDS", 3600.0)
     with kafkalite.connect(tmp_path / "a") as store, contextlib.closing(SegmentLocks(engine.place.file)) as locks:
         locks.retain(0)
         kept, queue = store.topic("kept"), store.topic("queue")
