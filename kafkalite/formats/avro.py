@@ -20,6 +20,8 @@ from kafkalite.formats.decoded import CHARACTERS_PER_VALUE, MAX_NAME_CHARACTERS,
 MAX_VARINT_BYTES: Final = 10
 
 _TRUNCATED: Final = "it ends in the middle of a value"
+_EMPTY: Final = object()
+"""Marks a fixed of size 0. fastavro copies unknown attributes, and no JSON can have this one."""
 
 
 class _Input(BytesIO):
@@ -76,15 +78,38 @@ def parse(text: str, referenced: Iterable[str]) -> tuple[Any, dict[str, Any]]:
     """Return a schema and its named types, given the schemas that it uses, dependencies first."""
     names: dict[str, Any] = {}
     for each in dict.fromkeys(referenced):
-        parse_schema(bounded(json.loads(each)), names)
-    return parse_schema(bounded(json.loads(text)), names), names
+        parse_into(names, json.loads(each))
+    return parse_into(names, json.loads(text)), names
+
+
+def parse_into(names: dict[str, Any], document: Any) -> Any:
+    """Return a parsed schema, and add its named types to `names`. Raises the errors of fastavro's `parse_schema`.
+
+    Apache Avro allows a fixed of size 0, which fastavro refuses since 1.15. So it has another size while it is parsed.
+    """
+    fixeds = [part for part, _ in _parts(bounded(document)) if isinstance(part, dict) and part.get("type") == "fixed"]
+    empty = [part for part in fixeds if type(part.get("size")) is int and part["size"] == 0]
+    for part in empty:
+        part.update({"size": 1, _EMPTY: True})
+    try:
+        return parse_schema(document, names, _force=True)
+    finally:
+        for part in (*empty, *names.values()) if empty else ():
+            if part.pop(_EMPTY, False):
+                part["size"] = 0
 
 
 def bounded(document: Any) -> Any:
     """Return a schema's JSON, which need not be valid. Raises `ValueError` if its full names would be too large."""
-    total, parts = 0, [(document, 0)]
+    if sum(length for _, length in _parts(document)) > MAX_NAME_CHARACTERS:
+        raise ValueError(f"the full names of its types have more than {MAX_NAME_CHARACTERS} characters: shorten them")
+    return document
+
+
+def _parts(document: Any) -> list[tuple[Any, int]]:
+    """Return the types and fields of a schema's JSON, each with an upper bound for the length of its namespace."""
+    parts = [(document, 0)]
     for part, length in parts:  # the list grows
-        total += length
         if isinstance(part, list):
             parts += [(each, length) for each in part]
         elif isinstance(part, dict):
@@ -92,9 +117,7 @@ def bounded(document: Any) -> Any:
             own = len(namespace) if isinstance(namespace, str) else 0
             inner = max(length, own, name.rfind(".") if isinstance(name, str) else 0)
             parts += [(part[key], inner) for key in ("type", "fields", "items", "values") if key in part]
-    if total > MAX_NAME_CHARACTERS:
-        raise ValueError(f"the full names of its types have more than {MAX_NAME_CHARACTERS} characters: shorten them")
-    return document
+    return parts
 
 
 def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:

@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from fastavro.schema import SchemaParseException, parse_schema
+from fastavro.schema import SchemaParseException
 
-from kafkalite.formats.avro import bounded
+from kafkalite.formats.avro import parse_into
 
 PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "int": ("long", "float", "double"),
@@ -42,8 +42,8 @@ def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
     names: dict[str, Any] = {}
     try:
         for reference in references:
-            parse_schema(bounded(reference), names, _force=True)
-        parsed = AvroSchema(parse_schema(bounded(document), names, _force=True), names)
+            parse_into(names, reference)
+        parsed = AvroSchema(parse_into(names, document), names)
         for name, definition in names.items():
             fields = [field["name"] for field in definition.get("fields", ())]
             if len(set(fields)) < len(fields):

@@ -73,6 +73,9 @@ RULES = [
     (record(field("a", "int"), aliases=["S"]), record(field("a", "int"), name="S"), True),
     (tree("long"), tree("int"), True),
     (tree("int"), tree("long"), False),
+    (fixed(0), fixed(0), True),
+    (fixed(1), fixed(0), False),
+    (record(field("a", ["null", fixed(0)]), field("b", "F")), record(field("a", fixed(0)), field("b", "F")), True),
 ]
 NOT_IN_THE_CHECKER = [
     (decimal(2), decimal(2), True),
@@ -169,6 +172,7 @@ def test_what_apache_avro_refuses_is_refused(document: Any) -> None:
         ("double", 1, True),
         ("bytes", "\xff", "\u0100"),
         (fixed(2), "ab", "a"),
+        (fixed(0), "", "a"),
         (enum("A"), "A", "Z"),
         (["null", enum("A")], "A", "Z"),
         ({"type": "array", "items": "int"}, [1], ["1"]),
