@@ -133,6 +133,13 @@ def test_under_gevent_only_python_takes_locks(path: Path) -> None:
         child.wait_for("0 0 2")
 
 
+def print_leaked(path: str, calls: int) -> None:
+    print(random_commits.leaked(Path(path), calls))
+
+
 @pytest.mark.parametrize("calls", [20_000, pytest.param(1_000_000, marks=pytest.mark.full)])
 def test_commits_leak_no_memory_or_reference(tmp_path: Path, calls: int) -> None:
-    assert random_commits.leaked(tmp_path / "s.klite", calls) < 1000  # a leak would show once in ten calls
+    """The counts are those of the whole process, so the threads and garbage of earlier tests must not be in it."""
+    with procs.function(f"{__name__}:print_leaked", tmp_path / "s.klite", calls) as child:
+        (leaked,) = child.succeed(timeout=600)
+    assert int(leaked) < 1000  # a leak would show once in ten calls
