@@ -183,14 +183,14 @@ class ConsumerGroup(Generic[K, V]):
             try:
                 member.sync()
             except BaseException:
-                self._member = self._in_flight = None
-                member.leave(is_final=True)
+                self._leave(member, is_final=True)
                 raise
 
     def close(self) -> None:
         """Leave the group and release its partitions. Calling it again does nothing.
 
-        With auto-commit, confirmed offsets are committed first. A thread that is waiting for records is stopped.
+        With auto-commit, confirmed offsets are committed first. A thread that is waiting for records is stopped. If a
+        rebalance callback calls this, the call that ran the callback raises `ClosedError`.
         """
         if self._forks != lifecycle.forks or not self._backend.is_open:
             self._member = None
@@ -201,15 +201,21 @@ class ConsumerGroup(Generic[K, V]):
             member = self._checked_member()
             self._interrupt()
             self._settle(confirms=False)
+            on_revoked, self._on_revoked = self._on_revoked, None  # it may call `close` too
             try:
                 if self._in_doubt is None:
                     member.commit_confirmed()
-                if self._on_revoked is not None and member.positions:
-                    self._on_revoked(self, self.assignment)
+                if on_revoked is not None and member.positions:
+                    on_revoked(self, self.assignment)
             finally:
-                # An async iterator refers to this group, and that cycle would keep the member's file mapped.
-                self._member = self._in_flight = self._requester = None
-                member.leave(is_final=self.settings["group_instance_id"] is None)
+                self._on_revoked = on_revoked
+                self._leave(member, is_final=self.settings["group_instance_id"] is None)
+
+    def _leave(self, member: Member[Any], *, is_final: bool) -> None:
+        if self._member is member:  # unless a callback has closed the group
+            # An async iterator refers to this group, and that cycle would keep the member's file mapped.
+            self._member = self._in_flight = self._requester = None
+            member.leave(is_final=is_final)
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
@@ -833,18 +839,26 @@ class _Listener:
 
     def on_assigned(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None and group._on_assigned is not None:
-            calls.unlimited(group._on_assigned, group, partitions)
+            self._run(group._on_assigned, group, partitions)
 
     def on_revoked(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None and group._on_revoked is not None:
-            calls.unlimited(group._on_revoked, group, partitions)
+            self._run(group._on_revoked, group, partitions)
 
     def on_lost(self, partitions: list[TopicPartition]) -> None:
         if (group := self._group()) is not None:
             group._interrupt()
             group._in_flight = None
             if partitions and (callback := group._on_lost or group._on_revoked) is not None:
-                calls.unlimited(callback, group, partitions)
+                self._run(callback, group, partitions)
+
+    @staticmethod
+    def _run(callback: Callable[..., object], group: ConsumerGroup[Any, Any], partitions: list[TopicPartition]) -> None:
+        """Run a callback. If it closes the group, abort the rebalance, which would otherwise join again."""
+        member = group._member
+        calls.unlimited(callback, group, partitions)
+        if group._member is not member:
+            raise ClosedError(f"group {group.group_id!r} was closed by its rebalance callback")
 
     def interrupt(self) -> None:
         if (group := self._group()) is not None:

@@ -87,7 +87,7 @@ class KafkaMember:
         self._cluster = cluster
         self._catalog = topics
         self._config = config
-        self.has_forfeited = self._is_leaving = self._has_tried = False
+        self.has_forfeited = self._is_leaving = self._is_polling = self._has_tried = False
         self._subscription = subscription
         self._reset = settings["auto_offset_reset"]
         self._commits = settings["enable_auto_commit"]
@@ -149,9 +149,10 @@ class KafkaMember:
             self._consumer.subscribe(list(names), **on)
 
     def leave(self, *, is_final: bool) -> None:
-        """Leave the group. The client knows whether it is a static member."""
+        """Leave the group, once the poll in progress has returned. The client knows whether it is a static member."""
         self._is_leaving = True
-        self._consumer.close()
+        if not self._is_polling:
+            self._consumer.close()
 
     @property
     def member_id(self) -> str:
@@ -264,7 +265,7 @@ class KafkaMember:
         if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
             with suppress(KafkaTimeoutError):
                 self._subscribe()
-        messages = fetched(self._consumer, self._max_poll_records, seconds)
+        messages = self._poll(seconds)
         if not messages:
             self._follow_leader()
         self._polled_at, queued = clock.monotonic(), len(self._runs)
@@ -288,6 +289,19 @@ class KafkaMember:
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
+
+    def _poll(self, seconds: float) -> list[Any]:
+        """Poll the library, which runs the rebalance callbacks. If one of them closed it, it would use freed memory."""
+        was_polling, self._is_polling = self._is_polling, True
+        try:
+            messages = fetched(self._consumer, self._max_poll_records, seconds)
+        finally:
+            self._is_polling = was_polling
+            if self._is_leaving:
+                self.leave(is_final=True)
+        if self._is_leaving and self._error is not None:
+            raise self._error
+        return messages
 
     def _follow_leader(self) -> None:
         if self._names and self._cluster.follow_leader(self._consumer, (self._names[0], 0)):

@@ -15,6 +15,8 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.errors import ClosedError, DeliveryError, InterruptedCallError
 from kafkalite.system import disk, wakeup
+from tests.kit import procs
+from tests.kit.manual_clock import until
 
 Handle = Callable[[Callable[[], object]], None]
 NEVER_MS = 3_600_000
@@ -213,13 +215,29 @@ def test_close_wakes_a_call_that_waits_for_records(
             assert outcome(take) is ClosedError
 
 
+def close_in_callback(target: str, callback: str, closes: str) -> None:
+    def close(*_: object) -> None:
+        (store if closes == "store" else group).close()
+
+    with kafkalite.connect(target) as store, kafkalite.connect(target) as other:
+        store.topic("two", partitions=2).append(b"v")
+        options: dict[str, Any] = {callback: close}
+        group, second = store.consumer_group("g", ["two"], **options), other.consumer_group("g", ["two"])
+        with contextlib.suppress(ClosedError), group:  # nothing else ends the loop
+            while True:
+                if group.assignment:
+                    second.join()
+                group.poll(timeout=0.1)
+        with second:
+            until(lambda: (second.poll(timeout=0.1), len(second.assignment))[1] == 2)
+
+
 @pytest.mark.parametrize("closes", ["store", "group"])
-def test_a_rebalance_callback_may_close(target: Path | str, closes: str) -> None:
-    with kafkalite.connect(target) as store:
-        store.topic("t").append(b"v")
-        group = store.consumer_group("g", ["t"], on_assigned=lambda *_: (store if closes == "store" else group).close())
-        with pytest.raises(ClosedError), group:
-            list(group.records())
+@pytest.mark.parametrize("callback", ["on_assigned", "on_revoked"])
+def test_a_rebalance_callback_may_close(target: Path | str, callback: str, closes: str) -> None:
+    poisoned = {"MALLOC_PERTURB_": "165"}  # glibc overwrites freed memory, so librdkafka crashes if it uses any
+    with procs.function(f"{__name__}:close_in_callback", target, callback, closes, env=poisoned) as child:
+        child.succeed()
 
 
 def test_close_ends_a_send_many_of_an_endless_iterable(target: Path | str, handle: Handle) -> None:

@@ -315,6 +315,21 @@ def test_on_revoked_is_called_if_there_is_no_on_lost(store: Store, topic: Topic[
         assert seen == [[FIRST]]
 
 
+@pytest.mark.parametrize("callback", ["on_lost", "on_revoked"])
+def test_a_fenced_member_that_its_callback_closes_does_not_rejoin(
+    store: Store, topic: Topic[Any, Any], callback: str
+) -> None:
+    options: dict[str, Any] = {callback: lambda group, _names: group.close()}
+    with store.consumer_group("g", topic, **options) as group:
+        one(group)
+        membership(group).remove("the test says so")
+        with pytest.raises(ClosedError, match="rebalance callback"):
+            group.poll(timeout=0)
+    assert member_files(store) == 0
+    with store.consumer_group("g", topic) as successor:
+        assert successor.assignment == [FIRST]
+
+
 def test_records_of_a_fenced_member_are_not_in_flight_elsewhere(store: Store, manual_clock: ManualClock) -> None:
     topic, other_topic = filled(store, 100), filled(store, 100, name="u")
     with store.consumer_group("g", topic) as fenced:
