@@ -12,10 +12,9 @@ what they were doing. Meanwhile, against a model:
 
 import contextlib
 import json
-import os
 import random
-import signal
 import socket
+import subprocess
 import threading
 import time
 from collections import Counter, defaultdict
@@ -162,9 +161,8 @@ class Stalls:
 
     def _stall(self, kind: str, seconds: float, pid: int, network: Network) -> None:
         if kind == "process":
-            os.kill(pid, signal.SIGSTOP)
-            time.sleep(seconds)
-            os.kill(pid, signal.SIGCONT)
+            # If the server stops inside LMDB's lock of the reader table, a thread here waits for it with the GIL held.
+            subprocess.run(["/bin/sh", "-c", f"kill -STOP {pid}; sleep {seconds:.3f}; kill -CONT {pid}"], check=True)
         elif kind == "network":
             network.stall(seconds)
         else:
