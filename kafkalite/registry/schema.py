@@ -171,7 +171,7 @@ def _rejecting(kind: str) -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        reject(f"this is not a valid schema of type {kind}: {error}")
+        reject(f"it is not valid as type {kind}: {error}")
 
 
 def document(text: str) -> Any:
@@ -203,5 +203,5 @@ def _reject_constant(name: str) -> NoReturn:
 
 
 def reject(message: str) -> NoReturn:
-    """Raise the error for an invalid schema."""
-    raise ApiError(INVALID_SCHEMA, message)
+    """Raise the error for an invalid schema. Confluent's clients look for its first two words."""
+    raise ApiError(INVALID_SCHEMA, f"Invalid schema: {message}")

@@ -194,7 +194,9 @@ def test_all_endpoints_refuse_the_same_schemas(registry: Registry) -> None:
         *(f"/compatibility/subjects/*/versions{end}" for end in ("", "/-1")),
     )
     for path, subject, body in itertools.product(paths, ("known", "new"), invalid):
-        assert call(registry, "POST", path.replace("*", subject), body)[1].get("error_code") == 42201, (path, body)
+        _, answer = call(registry, "POST", path.replace("*", subject), body)
+        assert answer.get("error_code") == 42201, (path, body)
+        assert answer["message"].startswith("Invalid schema")
 
 
 def test_a_reference_to_the_latest_version_is_pinned(client: SchemaRegistryClient, registry: Registry) -> None:
@@ -362,6 +364,7 @@ def test_errors_have_confluents_codes(registry: Registry, method: str, path: str
     status, answer = call(registry, method, path, body)
     assert (answer["error_code"], status) == (code, int(str(code)[:3]))
     assert answer["message"]
+    assert answer["message"].startswith("Invalid schema") == (code == 42201)
     assert call(registry, "GET", "/subjects") == (200, ["known"])
 
 
