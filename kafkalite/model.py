@@ -172,8 +172,8 @@ class GroupInfo(NamedTuple):
 
     @property
     def lag(self) -> int:
-        """The total lag in offsets. A partition without a committed offset counts in full."""
-        return sum(one.end - one.start if one.lag is None else one.lag for one in self.partitions)
+        """The sum of the partitions' `lag`. As in Kafka's tools, a partition without a committed offset has none."""
+        return sum(one.lag or 0 for one in self.partitions)
 
 
 class BrokerInfo(NamedTuple):
@@ -230,14 +230,14 @@ class RecordMetadata(_Stored):
         partition: The partition number.
         offset: The record's offset, or -1 if it is unknown, as with `acks=0` or a delay.
         timestamp_ms: The record's timestamp, in milliseconds since the Unix epoch.
-        schedule_id: The id for `Topic.cancel`, or `None` if the record was sent without `delay` and `deliver_at`.
+        schedule_id: The id for `Topic.cancel`. Empty if the record was sent without `delay` and `deliver_at`.
     """
 
-    schedule_id: str | None = None
+    schedule_id: str = ""
 
     def __repr__(self) -> str:
         text = super().__repr__()
-        return text if self.schedule_id is None else f"{text[:-1]}, schedule_id={self.schedule_id!r})"
+        return f"{text[:-1]}, schedule_id={self.schedule_id!r})" if self.schedule_id else text
 
 
 class OffsetRanges(dict[int, range]):

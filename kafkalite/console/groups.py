@@ -69,7 +69,7 @@ class GroupOperations:
     def offsets(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a group's progress in each partition."""
         (info,) = self._store.admin.groups(group)
-        rows = (one._asdict() | {"lag": _lag(one), "metadata": None} for one in info.partitions)
+        rows = (one._asdict() | {"metadata": None} for one in info.partitions)
         return listing.page_of(rows, "topic") | {"type": info.type}
 
     def preview_reset(
@@ -127,10 +127,5 @@ class GroupOperations:
 
 def lag_of(group: kafkalite.GroupInfo, topic: str) -> int | None:
     """Return a group's lag in a topic, or None if it does not read the topic."""
-    lags = [_lag(one) for one in group.partitions if one.topic == topic]
+    lags = [one.lag or 0 for one in group.partitions if one.topic == topic]
     return sum(lags) if lags else None
-
-
-def _lag(partition: kafkalite.GroupPartition) -> int:
-    """A partition without a committed offset counts in full, as in `GroupInfo.lag`."""
-    return partition.end - partition.start if partition.lag is None else partition.lag

@@ -64,6 +64,8 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
 
     A consumer group has a committed offset in each partition, and a member that owns it. A share group has a start
     offset, before which all records are finished, and in-flight records, which members have acquired.
+
+    The group's lag is the sum of the LAG column. A partition without a committed offset has no lag, as in Kafka.
     """
     with open_store(store) as opened:
         listed = {} if names else {one.group_id: one for one in opened.admin.groups()}

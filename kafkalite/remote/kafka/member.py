@@ -100,8 +100,8 @@ class KafkaMember:
         self._moving: set[PartitionKey] = set()
         """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
         self._committed: dict[PartitionKey, int] = {}
-        self._latest_starts: dict[PartitionKey, int] = {}
-        """Where `auto_offset_reset="latest"` started. Until that is committed, a restart would skip records."""
+        self._pending_starts: dict[PartitionKey, int] = {}
+        """Starting offsets to commit. Until then a partition has no lag, and a restart at "latest" skips records."""
         self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
@@ -203,10 +203,10 @@ class KafkaMember:
                     f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
                     "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
-            starts[key] = self.seek_offsets[key] = first
-            if self._reset == "latest" and key in self._original:  # all records of an added partition are new
-                starts[key] = self.seek_offsets[key] = self._latest_starts[key] = end
-                self._next_commit = Deadline(0)
+            is_latest = self._reset == "latest" and key in self._original  # all records of an added partition are new
+            starts[key] = self.seek_offsets[key] = end if is_latest else first
+            if is_latest or self._commits:
+                self._pending_starts[key], self._next_commit = starts[key], Deadline(0)
         return starts
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
@@ -234,7 +234,7 @@ class KafkaMember:
         for key in keys:
             for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
-            self._latest_starts.pop(key, None)
+            self._pending_starts.pop(key, None)
         self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
         self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
 
@@ -343,7 +343,7 @@ class KafkaMember:
             self.owned[key] = topic, number
             self._delivered.pop(key, None)
             self._go_to(key, first)
-            self._latest_starts.pop(key, None)
+            self._pending_starts.pop(key, None)
             self.seek_offsets[key] = self._committed[key] = first
         self._topics[topic.name] = topic
         if self._end_ids.get(topic.name) != topic.topic_id:
@@ -559,7 +559,7 @@ class KafkaMember:
 
     def _confirmed(self) -> dict[PartitionKey, int]:
         """Return the offsets that the member commits without being asked."""
-        return self._latest_starts | (self.uncommitted(self.positions) if self._commits else {})
+        return self._pending_starts | (self.uncommitted(self.positions) if self._commits else {})
 
     def _auto_commit(self) -> None:
         """Commit the confirmed positions, if the cluster can do that now."""
@@ -619,7 +619,7 @@ class KafkaMember:
         """Record that offsets were committed."""
         self._committed |= offsets
         for key, offset in offsets.items():
-            if self._latest_starts.pop(key, None) != offset:  # the start must not replace a seek
+            if self._pending_starts.pop(key, None) != offset:  # the start must not replace a seek
                 self.seek_offsets.pop(key, None)
 
     def committed(self, partition: PartitionKey) -> int | None:

@@ -173,6 +173,15 @@ def test_groups_are_listed(store: kafkalite.Store, topic: kafkalite.Topic[bytes,
         assert list(group.members().values()) == [[PLACE]]
 
 
+def test_lag_includes_the_partitions_that_a_member_has_not_reached(store: kafkalite.Store) -> None:
+    wide = store.topic("wide", partitions=3)
+    for number in range(6):
+        wide.append(b"a", partition=number % 3)
+    with store.consumer_group("slow", wide) as group:
+        assert len(list(group.records(until="end", max_records=1))) == 1
+    assert store.admin.groups("slow")[0].lag == 5
+
+
 def test_a_group_without_members_can_be_deleted(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("short", topic) as group:
         assert values(group.records(until="end", max_records=2)) == "ab"

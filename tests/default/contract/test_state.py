@@ -21,6 +21,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from tests.default.contract.kit import CLUSTERS, blocking_only, only, over
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import ManualClock
 
 Table = kafkalite.Topic[str, int | None]
@@ -67,7 +68,7 @@ def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkal
     assert as_dict(counts) == wanted
     assert wanted.total() == 10_002
     assert delivered > 10_000
-    assert [group.lag for group in store.admin.groups("counter")] == [0]
+    assert [backlog(group) for group in store.admin.groups("counter")] == [0]
 
 
 @needs_kafkalite

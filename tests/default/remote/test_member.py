@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
 from kafkalite.remote.kafka.member import KafkaMember
+from tests.kit.lag import backlog
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
@@ -105,7 +106,7 @@ def test_local_and_remote_members_share_a_group(cluster: kafkalite.Store, served
             topic.append(b"x", partition=partition)
         for member in (local, remote):
             assert sorted(record[:2] for record in member.records()) == member.assignment
-    assert served.admin.groups("g")[0].lag == 0
+    assert backlog(served.admin.groups("g")[0]) == 0
 
 
 def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.Store, served: kafkalite.Store) -> None:

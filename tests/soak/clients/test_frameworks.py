@@ -12,6 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from tests.kit import apache_kafka
+from tests.kit.lag import backlog
 from tests.kit.procs import Child
 from tests.system.clients.table import FRAMEWORKS, PROGRAMS
 from tests.system.clients.test_clients import PATIENCE_S, wait_until
@@ -62,7 +63,7 @@ def test_flink_copies_exactly_once_while_the_server_is_killed_twice(tmp_path: Pa
             server = stack.enter_context(Child(serve))
         source.append_many(values[2 * ROUND :])
         wait_until(lambda: set(copied()) == set(values), flink, server)
-        wait_until(lambda: [one.lag for one in store.admin.groups()] == [0], flink, server)  # after a later checkpoint
+        wait_until(lambda: [*map(backlog, store.admin.groups())] == [0], flink, server)  # after a later checkpoint
         assert Counter(copied()) == Counter(values)
         assert store.check().ok
 

@@ -20,6 +20,7 @@ from kafkalite.system.clock import Deadline
 from tests.conftest import has
 from tests.default.server.kit import fetch
 from tests.kit import apache_kafka
+from tests.kit.lag import backlog
 from tests.kit.procs import Child
 from tests.kit.wire_client import WireClient
 from tests.system.clients.table import CLIENTS, CODECS, PROGRAMS
@@ -167,7 +168,7 @@ def test_consume(
         member.wait()
         assert sorted(member.lines) == sorted(values)
     (group,) = [group for group in store.admin.groups() if group.group_id == client]
-    assert (group.state, group.lag) == ("Empty", 0)
+    assert (group.state, backlog(group)) == ("Empty", 0)
 
 
 @pytest.mark.full

@@ -15,6 +15,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.formats.records.dead_letter import letter_headers
+from tests.kit.lag import backlog
 from tests.kit.replicas import replicas
 
 pytest.importorskip("playwright", reason="the page needs a browser")
@@ -190,7 +191,7 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
             page.get_by_text("skips 10,000 offsets").wait_for()
             click(page, "Reset offsets")
             page.get_by_text("Reset 10,000 partitions of readers.").wait_for()
-        assert store.admin.groups("readers")[0].lag == 0
+        assert backlog(store.admin.groups("readers")[0]) == 0
 
 
 def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:

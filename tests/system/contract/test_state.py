@@ -14,6 +14,7 @@ from kafkalite.errors import FencedMemberError
 from tests.default.contract.kit import blocking_only, over
 from tests.default.contract.test_state import PAGES, as_dict, increment, table_of
 from tests.kit import procs
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
 
 pytestmark = blocking_only("the processes use the blocking API")
@@ -62,7 +63,7 @@ def test_competing_processes_that_are_killed_count_every_record(store: kafkalite
             workers[victim].kill()
             workers[victim] = start(victim)
         try:
-            until(lambda: not store.admin.groups("counter")[0].lag)
+            until(lambda: not backlog(store.admin.groups("counter")[0]))
         except AssertionError as error:
             error.add_note(f"{store.admin.groups('counter')}\n{[(one.lines[-3:], one.complaints) for one in workers]}")
             raise

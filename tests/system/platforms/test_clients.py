@@ -10,6 +10,7 @@ from confluent_kafka import Consumer, Producer
 
 import kafkalite
 from tests.kit.apache_kafka import free_port
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
 from tests.kit.procs import Child
 
@@ -45,7 +46,7 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
         consumer.close()
         server.kill()
         assert sorted(received) == sorted(record.value for record in topic.read()) == sorted(values)
-        assert store.admin.groups("g")[0].lag == 0
+        assert backlog(store.admin.groups("g")[0]) == 0
         assert store.check().ok
 
 

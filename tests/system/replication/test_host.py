@@ -52,6 +52,7 @@ from kafkalite.server.configs import BROKER
 from kafkalite.storage.replica.follower import FollowerJournal
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.cluster import free_ports
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
 from tests.kit.settings_script import GROUP, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient
@@ -316,9 +317,9 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports[name]}") as cluster:
         topic = cluster.topic("t")
         topic.append(b"x")
-        assert (topic.end_offsets(), cluster.admin.groups("g")[0].lag) == ({0: 1}, 0)
+        assert (topic.end_offsets(), backlog(cluster.admin.groups("g")[0])) == ({0: 1}, 0)
         hosts.stop(name)
-        assert (topic.end_offsets(), cluster.admin.groups("g")[0].lag) == ({0: 1}, 0)
+        assert (topic.end_offsets(), backlog(cluster.admin.groups("g")[0])) == ({0: 1}, 0)
     until(lambda: len(hosts.node("b").record.in_sync) == 2)
     with hosts.client("b") as client:
         found = client.call(METADATA, MetadataRequest(topics=None))

@@ -22,6 +22,7 @@ from kafkalite.errors import ConfigError, StoreBusyError, WorkerError
 from kafkalite.local.groups.admin import describe_group
 from kafkalite.workers import PoolStatus, pool
 from tests.default.workers.test_pool import fill, store
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL
 from tests.system.workers import worker_handlers as handlers
@@ -177,7 +178,7 @@ def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafk
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
     assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"
     assert (status.handled, status.retried, status.letters, status.restarts) == (2, 1, 1, 0)
-    assert describe_group(engine_of(store), "g").lag == 0
+    assert backlog(describe_group(engine_of(store), "g")) == 0
 
 
 def test_share_group_archives_an_undecodable_record_immediately(store: kafkalite.Store) -> None:

@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.metrics import StoreCollector
 from tests.default.cli.conftest import Run
+from tests.default.console.kit import api_of
 
 
 @pytest.fixture
@@ -164,3 +166,21 @@ def test_delete_removes_the_group_and_its_offsets(run: Run, billed: Path) -> Non
     assert run("group", "list", billed, "--json").stdout == ""
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]) as group:
         assert sum(1 for _ in group.records()) == 5  # from the beginning again
+
+
+@pytest.mark.real_time
+def test_lag_is_the_same_everywhere(run: Run, orders: Path) -> None:
+    """As in kafka-consumer-groups.sh and kafka_exporter, a partition without a committed offset has no lag."""
+    with kafkalite.connect(orders) as store:
+        store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
+        assert store.admin.groups("billing")[0].lag == 1
+        metrics = {one.name: [sample.value for sample in one.samples] for one in StoreCollector(store).collect()}
+        assert (metrics["kafka_consumergroup_lag"], metrics["kafka_consumergroup_lag_sum"]) == ([1, -1], [1])
+        with api_of(store) as api:
+            assert api("group", group="billing")["lag"] == 1
+            assert [one["lag"] for one in api("offsets", group="billing")["rows"]] == [1, None]
+            assert [one["lag"] for one in api("groups", topic="orders")["rows"]] == [1]
+    assert json.loads(run("group", "list", orders, "--json").stdout)["lag"] == 1
+    lines = [line.split() for line in run("group", "describe", "-s", orders, "billing").stdout.splitlines()]
+    assert ["lag", "1"] in lines
+    assert [line[4] for line in lines if line[:1] == ["orders"]] == ["1", "-"]

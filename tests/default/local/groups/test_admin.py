@@ -36,11 +36,11 @@ def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
         assert store.check().ok
 
 
-def test_partition_without_an_offset_lags_by_all_that_it_holds(store: kafkalite.Store) -> None:
+def test_partition_without_an_offset_has_no_lag(store: kafkalite.Store) -> None:
     store.admin.alter_offsets("g", {ZERO: 1})
     (info,) = store.admin.groups()
     assert [(one.committed, one.end, one.lag) for one in info.partitions] == [(1, 2, 1), (None, 1, None)]
-    assert (info.lag, store.admin.groups("g")) == (2, [info])
+    assert (info.lag, store.admin.groups("g")) == (1, [info])
 
 
 def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:

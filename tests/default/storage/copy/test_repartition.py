@@ -23,6 +23,7 @@ from kafkalite.storage.index import index
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.default.local.read.test_log_reader_isolation import Wire
+from tests.kit.lag import backlog
 from tests.kit.manual_clock import ManualClock
 
 Raw = kafkalite.Topic[bytes, bytes | None]
@@ -280,7 +281,7 @@ def test_a_group_must_catch_up_and_then_stays_caught_up(site: Site, kind: str) -
     for first, partitions in ((30, 5), (40, 2)):
         topic = site.repartition(partitions)
         (group,) = site.store.admin.groups()
-        assert (group.lag, len(group.partitions)) == (0, partitions)
+        assert (backlog(group), len(group.partitions)) == (0, partitions)
         fill(topic, 10, first)
         assert consume() == [*range(first, first + 10)]
 
@@ -349,7 +350,7 @@ def test_a_share_group_with_a_waiting_retry_is_refused(site: Site) -> None:
         site.repartition(2)
     site.store.topic("t").delete_records({0: 1})
     site.repartition(2)
-    assert site.store.admin.groups()[0].lag == 0
+    assert backlog(site.store.admin.groups()[0]) == 0
 
 
 def test_a_share_group_whose_member_died_with_its_first_records_is_refused(site: Site) -> None:

@@ -15,6 +15,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.system import background, disk
 from tests.default.storage.copy.test_repartition import by_key, expected, fill, log_count, numbers
 from tests.default.storage.kit import Fault
+from tests.kit.lag import backlog
 from tests.kit.power import KEPT, LOST, Disk, Machine, torn
 from tests.system.storage.repair.test_repair import broken
 
@@ -48,7 +49,7 @@ def verify(path: Path) -> int:
         assert (store.topics(), by_key(topic)) == (["t"], expected(RECORDS))
         assert numbers(topic.items()) == [*range(RECORDS - 10, RECORDS)]
         assert [one.value for one in topic.scheduled()] == [b"later"]
-        assert [(one.lag, len(one.partitions)) for one in store.admin.groups()] == [(0, topic.partition_count)] * 2
+        assert [(backlog(one), len(one.partitions)) for one in store.admin.groups()] == [(0, topic.partition_count)] * 2
         store.compact()
         assert log_count(store) == topic.partition_count
         assert not list(store.topic("next", partitions=4).read())
