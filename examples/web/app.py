@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Annotated
+from typing import Annotated, Literal
 from uuid import UUID
 
 from fastapi import Depends, FastAPI, Header, HTTPException, Request
@@ -64,16 +64,23 @@ async def status(order_id: UUID, shop: ShopDep) -> Event:
     return await shop.latest(order_id)
 
 
-async def resume_offset(shop: ShopDep, last_event_id: Annotated[int | None, Header(ge=0)] = None) -> int:
+Start = int | Literal["earliest"]
+
+
+async def resume_offset(shop: ShopDep, last_event_id: Annotated[int | None, Header(ge=0)] = None) -> Start:
     # A dependency, because the status code can no longer change once the stream has started.
-    start = 0 if last_event_id is None else last_event_id + 1
+    if last_event_id is None:
+        return "earliest"
+    start = last_event_id + 1
+    if start < (await shop.events.beginning_offsets())[0]:
+        raise HTTPException(410, f"events after {last_event_id} were deleted: connect without Last-Event-ID")
     if start > (await shop.events.end_offsets())[0]:
         raise HTTPException(400, f"there is no event {last_event_id}")
     return start
 
 
 @app.get("/events", response_class=EventSourceResponse)
-async def follow(start: Annotated[int, Depends(resume_offset)], shop: ShopDep) -> AsyncIterator[ServerSentEvent]:
-    """Stream the events of all orders, from the first one or after `Last-Event-ID`."""
+async def follow(start: Annotated[Start, Depends(resume_offset)], shop: ShopDep) -> AsyncIterator[ServerSentEvent]:
+    """Stream the events of all orders, from the oldest one that exists, or after `Last-Event-ID`."""
     async for record in shop.events.read(start=start, until=None):
         yield ServerSentEvent(id=str(record.offset), data={"order_id": record.key, **record.value.model_dump()})

@@ -147,3 +147,14 @@ def test_invalid_requests_are_refused(client: httpx2.Client) -> None:
     assert pay(client, uuid4()) == 404
     assert client.put(f"/orders/{uuid4()}", json={"item": 5}).status_code == 422
     assert client.get("/events", headers={"Last-Event-ID": "1000000000"}).status_code == 400
+
+
+def test_a_new_client_starts_at_the_oldest_remaining_event(client: httpx2.Client, store: kafkalite.Store) -> None:
+    *_, kept = (place(client) for _ in range(3))
+    events = store.topic("events", key=UUID)
+    first = next(events.read(key=kept)).offset
+    events.delete_records({0: first})  # as retention would
+    for headers in ({}, {"Last-Event-ID": str(first - 1)}):
+        with client.stream("GET", "/events", headers=headers) as response:
+            assert next(events_of(response))[1]["order_id"] == str(kept)
+    assert client.get("/events", headers={"Last-Event-ID": str(first - 2)}).status_code == 410

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[3]
 def run_the_shops_tests(url: str) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "examples/web"]
     with Child(command, env={"KAFKALITE_STORE": url}, cwd=ROOT) as tests:
-        assert tests.succeed(timeout=240)[-1].startswith("7 passed in")
+        assert tests.succeed(timeout=240)[-1].startswith("8 passed in")
         assert [line for line in tests.complaints if line.startswith(("Traceback", "ERROR"))] == []
 
 
