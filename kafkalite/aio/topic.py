@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from kafkalite import accelerator
@@ -244,7 +245,7 @@ class Topic(Generic[K, V]):
 
     # Reading
 
-    async def get(self, key: K, *, partition: int | None = None) -> Record[K, V] | None:
+    async def get(self, key: K | None, *, partition: int | None = None) -> Record[K, V] | None:
         """Look up the latest record of a key. The topic must have `key_index=True`.
 
         This call changes nothing, so it is safe to cancel.
@@ -257,6 +258,7 @@ class Topic(Generic[K, V]):
             The record, or `None` if the key has no record or its latest record is a tombstone.
 
         Raises:
+            ConfigError: The key is `None`, as that of a record without a key.
             TopicSettingsError: The topic has no key index.
             DeserializationError: The record does not match the topic's types.
             OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
@@ -291,7 +293,7 @@ class Topic(Generic[K, V]):
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType | None = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -303,7 +305,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic.
+                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -319,22 +321,21 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or the key is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         self._context.check_open()
         check_timeout(timeout)
-        return RecordIterator(
-            self._context, partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet), timeout
-        )
+        reader = partial(self._sync._reader, partition, sync._key_filter(key), start, until, timeout, nothing_yet)
+        return RecordIterator(self._context, reader, timeout)
 
     def batches(
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType | None = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -346,7 +347,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic.
+                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -361,18 +362,17 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or the key is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         self._context.check_open()
         check_timeout(timeout)
-        return BatchIterator(
-            self._context, partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet), timeout
-        )
+        reader = partial(self._sync._reader, partition, sync._key_filter(key), start, until, timeout, nothing_yet)
+        return BatchIterator(self._context, reader, timeout)
 
-    def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | EllipsisType | None = ...) -> AsyncIterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Canceling a task that is waiting on the iterator does not skip any record.
@@ -380,17 +380,17 @@ class Topic(Generic[K, V]):
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them.
+                partitions backward until it has found them. The default, `...`, means any key.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
 
         Raises:
-            ConfigError: `n` is negative or not an integer.
+            ConfigError: `n` is negative or not an integer, or the key is `None`.
         """
         self._context.check_open()
         sync._check_tail(n)
-        return RecordIterator(self._context, partial(self._sync._tail_reader, n, key), in_thread=True)
+        return RecordIterator(self._context, partial(self._sync._tail_reader, n, sync._key_filter(key)), in_thread=True)
 
     delete_records = in_thread(sync.Topic.delete_records)
     delete_key = in_thread(sync.Topic.delete_key, MAINTENANCE)

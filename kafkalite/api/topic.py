@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
@@ -486,7 +487,7 @@ class Topic(Generic[K, V]):
 
     # Reading
 
-    def get(self, key: K, *, partition: int | None = None) -> Record[K, V] | None:
+    def get(self, key: K | None, *, partition: int | None = None) -> Record[K, V] | None:
         """Look up the latest record of a key. The topic must have `key_index=True`.
 
         Args:
@@ -497,6 +498,7 @@ class Topic(Generic[K, V]):
             The record, or `None` if the key has no record or its latest record is a tombstone.
 
         Raises:
+            ConfigError: The key is `None`, as that of a record without a key.
             TopicSettingsError: The topic has no key index.
             DeserializationError: The record does not match the topic's types.
             OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
@@ -505,7 +507,7 @@ class Topic(Generic[K, V]):
         found = self._try_get(key, partition)
         return self._get(key, partition) if found is None else found[0]
 
-    def _try_get(self, key: K, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
+    def _try_get(self, key: K | None, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
         """The common case of `get`, which waits for no flush. The first item is the result; None means: use `_get`."""
         if self._try_lookup is None or self._handle.is_closed or not (partition is None or type(partition) is int):
             return None
@@ -518,7 +520,7 @@ class Topic(Generic[K, V]):
             return found
         return (deserialized(self._topic_source, found[0]),)
 
-    def _get(self, key: K, partition: int | None) -> Record[K, V] | None:
+    def _get(self, key: K | None, partition: int | None) -> Record[K, V] | None:
         self._handle.check_open()
         encoder = self._encoder
         raw_key = encoder.raw_key(key)
@@ -551,7 +553,7 @@ class Topic(Generic[K, V]):
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType | None = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -561,7 +563,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic.
+                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -576,18 +578,18 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or the key is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout).records()
+        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self._store, timeout).records()
 
     def batches(
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType | None = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -597,7 +599,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic.
+                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -612,12 +614,12 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or the key is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout)
+        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self._store, timeout)
 
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
@@ -686,22 +688,22 @@ class Topic(Generic[K, V]):
             from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
-    def tail(self, n: int = 10, *, key: K | None = None) -> Iterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | EllipsisType | None = ...) -> Iterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them.
+                partitions backward until it has found them. The default, `...`, means any key.
 
         Returns:
             An iterator of records, oldest first within each partition. Printing it shows them without consuming them.
 
         Raises:
-            ConfigError: `n` is negative or not an integer.
+            ConfigError: `n` is negative or not an integer, or the key is `None`.
         """
         _check_tail(n)
-        return Tail(Batches(self._tail_reader(n, key), self._store).records())
+        return Tail(Batches(self._tail_reader(n, _key_filter(key)), self._store).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
@@ -783,7 +785,7 @@ class Topic(Generic[K, V]):
         if before:
             self._backend.topics.delete_records(state, before)
 
-    def delete_key(self, key: K) -> int:
+    def delete_key(self, key: K | None) -> int:
         """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.
 
         The topic must have `key_index=True`. Afterward no read returns the records, and the key is new for `get` and
@@ -798,6 +800,7 @@ class Topic(Generic[K, V]):
             The number of deleted records.
 
         Raises:
+            ConfigError: The key is `None`, as that of a record without a key.
             TopicSettingsError: The topic has no key index.
             RecordTooLargeError: The batches that contain the key exceed `max_commit_bytes`. Nothing was deleted.
             CorruptRecordError: A batch that contains the key is damaged. Nothing was deleted.
@@ -821,6 +824,13 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     if not isinstance(topic, Topic) or topic._backend.identity is not backend.identity:
         raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
     return topic._encoder
+
+
+def _key_filter(key: K | EllipsisType | None) -> K | None:
+    """Return the key to read, or None for all. `read(key=record.key)` must never return the records of other keys."""
+    if key is None:
+        raise ConfigError("key=None cannot be looked up: skip records without a key, or omit key= to read all records")
+    return None if key is ... else key
 
 
 def _check_tail(n: int) -> None:

@@ -311,9 +311,9 @@ class Transaction:
     # Reading
 
     @overload
-    def get(self, topic: Topic[K, V], key: K, *, partition: int | None = None) -> Record[K, V] | None: ...
+    def get(self, topic: Topic[K, V], key: K | None, *, partition: int | None = None) -> Record[K, V] | None: ...
     @overload
-    def get(self, topic: str, key: bytes, *, partition: int | None = None) -> Record[bytes, Raw] | None: ...
+    def get(self, topic: str, key: bytes | None, *, partition: int | None = None) -> Record[bytes, Raw] | None: ...
     def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
         """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
 
@@ -333,6 +333,7 @@ class Transaction:
 
         Raises:
             TransactionStateError: The transaction is not open.
+            ConfigError: The key is `None`, as that of a record without a key.
             TopicSettingsError: The topic has no key index.
             OffsetConflictError: The topic's partitions have changed since this transaction first used it.
             SerializationError: The key does not match the topic's type.

@@ -235,11 +235,11 @@ class TopicEncoder(Generic[K, V]):
         if partition is None and self.state.partition_count > 1:
             raise ConfigError("expected_end_offset= applies to one partition: pass partition= as well")
 
-    def raw_key(self, key: K) -> bytes:
+    def raw_key(self, key: K | None) -> bytes:
         """Return a key as bytes; raises `SerializationError`, and `ConfigError` for null."""
         raw = None if key is None else self.serialize_key(key)
         if raw is None:
-            raise ConfigError(f"key={key!r} is null and cannot be looked up: pass a non-null key")
+            raise ConfigError(f"key={key!r} is null and cannot be looked up: pass a key, and skip records without one")
         return raw
 
     def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:

@@ -315,7 +315,7 @@ class TaskStore:
     def _enqueue(self, tx: Transaction, state: TaskState) -> str:
         key, value = _key(state.id), f"{state.generation} {state.name}".encode()
         sent = tx.send(self._queue_of(state), value, key=key, partition=0, deliver_at=state.run_after)
-        tx.send(self.states, encode(replace(state, schedule_id=sent.schedule_id)), key=key, partition=0)
+        tx.send(self.states, encode(replace(state, schedule_id=sent.schedule_id or None)), key=key, partition=0)
         return state.id
 
     def _holders(self, tx: Transaction, state: TaskState) -> list[str]:

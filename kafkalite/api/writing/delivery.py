@@ -54,19 +54,19 @@ class Delivery(Generic[T]):
         return f"<Delivery, {'done' if self._pending.is_done else 'pending'}>"
 
     @property
-    def schedule_id(self) -> str | None:
-        """The id for `cancel` of a record from `send`, or `None` if it was sent without `delay` and `deliver_at`.
+    def schedule_id(self) -> str:
+        """The id for `cancel` of a record from `send`. Empty if it was sent without `delay` and `deliver_at`.
 
         It is known at once, so a transaction can store it. Other calls can cancel the record once it is committed.
         """
-        return self._token.hex() if isinstance(self._token, bytes) else None
+        return self._token.hex() if isinstance(self._token, bytes) else ""
 
     @property
     def schedule_ids(self) -> Sequence[str]:
         """The same as `schedule_id` for the records of `send_many`, in their order. Empty if they have no delay."""
         if isinstance(self._pending, PendingGroup):
             return self._pending.schedule_ids
-        return () if self.schedule_id is None else (self.schedule_id,)
+        return (self.schedule_id,) if self.schedule_id else ()
 
     def done(self) -> bool:
         """Check for the outcome without waiting.

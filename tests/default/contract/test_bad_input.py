@@ -117,6 +117,11 @@ TOPIC: list[Case] = [
     ("topic.append_many([b'x', b'y'], keys=[b'k', b'l'], expected_key_offset=-1)", ConfigError),
     ("compacted.append(b'x')", InvalidRecordError),
     ("topic.get(None)", ConfigError),
+    ("topic.delete_key(None)", ConfigError),
+    ("topic.read(key=None)", ConfigError),
+    ("topic.batches(key=None)", ConfigError),
+    ("topic.tail(key=None)", ConfigError),
+    ("topic.cancel('')", ConfigError),
     ("topic.get(b'k', partition=9)", UnknownPartitionError),
     ("topic.read(9)", UnknownPartitionError),
     ("topic.read(start=0)", ConfigError),
@@ -143,6 +148,7 @@ SENDING: list[Case] = [
     ("sender.send_many(topic, [b'x'], partition=2)", UnknownPartitionError),
 ]
 TRANSACTION: list[Case] = [
+    ("sender.get(topic, None)", ConfigError),
     ("sender.send_offsets({FIRST: -1}, GroupMetadata('h'))", ConfigError),
     ("sender.send_offsets({FIRST: 1}, 'h')", ConfigError),
     ("sender.send_offsets({FIRST: 1}, GroupMetadata(''))", InvalidGroupIdError),

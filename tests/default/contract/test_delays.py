@@ -164,7 +164,7 @@ def test_a_delivered_record_is_not_canceled(store: Store, jobs: Topic[str, str])
 
 def test_a_record_without_a_delay_has_no_id(store: Store, jobs: Topic[str, str]) -> None:
     outcomes = send_in_every_way(store, jobs)
-    assert [one.schedule_id for one in outcomes[::2]] == [None] * 3
+    assert [one.schedule_id for one in outcomes[::2]] == [""] * 3
     assert [one.schedule_ids for one in outcomes[1::2]] == [()] * 3
 
 

@@ -142,3 +142,22 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
     except DeserializationError as error:
         print(error.record)
     assert_type(store.check().ok, bool)
+
+
+def pass_on(
+    tx: kafkalite.Transaction, names: Topic[str, str], record: Record[str, int], raw: Record[bytes, int]
+) -> None:
+    """What one call returns fits the next, without a test for None."""
+    assert_type(tx.get(names, record.key), Record[str, str] | None)
+    assert_type(tx.get("names", raw.key), Record[bytes, bytes | None] | None)
+    assert_type(names.get(record.key), Record[str, str] | None)
+    names.read(key=record.key)
+    names.batches(key=record.key)
+    names.tail(key=record.key)
+    names.delete_key(record.key)
+    appended, sent = names.append("a", delay=1), tx.send(names, "a", delay=1)
+    names.cancel(appended.schedule_id)
+    tx.cancel(names, sent.schedule_id)
+    tx.get(names, raw.key)  # type: ignore[misc]  # error
+    names.get(raw.key)  # type: ignore[arg-type]  # error
+    names.read(key=raw.key)  # type: ignore[arg-type]  # error

@@ -94,4 +94,23 @@ async def shared(store: aio.Store, orders: aio.Topic[bytes, Order]) -> None:
     store.transaction(queue)  # type: ignore[arg-type]  # error
 
 
+async def pass_on(
+    tx: aio.Transaction, names: aio.Topic[str, str], record: Record[str, int], raw: Record[bytes, int]
+) -> None:
+    """What one call returns fits the next, without a test for None."""
+    assert_type(await tx.get(names, record.key), Record[str, str] | None)
+    assert_type(await tx.get("names", raw.key), Record[bytes, bytes | None] | None)
+    assert_type(await names.get(record.key), Record[str, str] | None)
+    names.read(key=record.key)
+    names.batches(key=record.key)
+    names.tail(key=record.key)
+    await names.delete_key(record.key)
+    appended, sent = await names.append("a", delay=1), await tx.send(names, "a", delay=1)
+    await names.cancel(appended.schedule_id)
+    await tx.cancel(names, sent.schedule_id)
+    await tx.get(names, raw.key)  # type: ignore[misc]  # error
+    await names.get(raw.key)  # type: ignore[arg-type]  # error
+    names.read(key=raw.key)  # type: ignore[arg-type]  # error
+
+
 asyncio.run(main())
