@@ -1,6 +1,10 @@
 """Prometheus metrics of a store, under the names that Kafka dashboards use.
 
-    prometheus_client.REGISTRY.register(StoreCollector(store))
+    import kafkalite
+    import prometheus_client
+    from kafkalite.metrics import StoreCollector
+
+    prometheus_client.REGISTRY.register(StoreCollector(kafkalite.connect("shop.klite")))
 
 Topic and group metrics are named as in kafka_exporter. Broker metrics follow the Kafka rules of Prometheus' JMX
 exporter. Metrics that are specific to kafkalite start with `kafkalite_`.

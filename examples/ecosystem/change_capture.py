@@ -100,7 +100,7 @@ def main(database: str) -> None:
     ):
         settings, copy = Path(directory, "worker.properties"), Path(directory, "changes.txt")
         settings.write_text(WORKER.format(bootstrap=server.bootstrap, rest=REST))
-        command = ["java", "-cp", f"{JARS}/*", "org.apache.kafka.connect.cli.ConnectDistributed", settings]
+        command = ["java", "-cp", f"{JARS}/*", "org.apache.kafka.connect.cli.ConnectDistributed", str(settings)]
         changes = store.topic("shop.public.orders", value=kafkalite.json(dict))
 
         def wait_for(count: int) -> None:

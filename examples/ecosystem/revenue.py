@@ -43,7 +43,7 @@ def main() -> None:
             for number, name, time_ms in zip(numbers, names, times, strict=True):
                 expected[f"{CITIES[name]} {time_ms // MINUTE_MS * MINUTE_MS}"] += number
 
-        command = ["java", "-cp", f"{JARS}/*", HERE / "Revenue.java", server.bootstrap, f"{directory}/state"]
+        command = ["java", "-cp", f"{JARS}/*", f"{HERE}/Revenue.java", server.bootstrap, f"{directory}/state"]
         pipeline = subprocess.Popen(command)
         sell(range(ORDERS // 2))
         while not any(revenue.end_offsets().values()) and pipeline.poll() is None:
@@ -53,7 +53,7 @@ def main() -> None:
         pipeline.wait()
 
         pipeline = subprocess.Popen(command)
-        sums: dict[str, int] = {}
+        sums: dict[str | None, int] = {}
         while sums != expected and pipeline.poll() is None:
             time.sleep(0.2)
             sums = {record.key: int(record.value) for record in revenue.read()}

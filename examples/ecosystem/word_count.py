@@ -31,11 +31,11 @@ def main() -> None:
         settings.write_text(f"bootstrap.servers={server.bootstrap}\nstate.dir={directory}/state\n")
         demo = subprocess.Popen(["java", "-cp", f"{JARS}/*", DEMO, settings])
 
-        counts: dict[str, int] = {}
+        counts: dict[str | None, int] = {}
         while counts != expected and demo.poll() is None:
             time.sleep(0.2)
-            output = store.topic("streams-wordcount-output", key=str).read()
-            counts = {record.key: int.from_bytes(record.value) for record in output}
+            output = store.topic("streams-wordcount-output", key=str, value=int).read()
+            counts = {record.key: record.value for record in output}
         demo.terminate()
         demo.wait()
         print("words counted:", sum(counts.values()), dict(sorted(counts.items())))

@@ -2,11 +2,12 @@
 
     from kafkalite import aio
 
-    async with aio.connect("shop.klite") as store:
-        orders = await store.topic("orders", partitions=3)
-        await orders.append(b"42", key=b"alice")
-        async for record in orders.read():
-            print(record.partition, record.offset, record.key, record.value)
+    async def main() -> None:
+        async with aio.connect("shop.klite") as store:
+            orders = await store.topic("orders", partitions=3)
+            await orders.append(b"42", key=b"alice")
+            async for record in orders.read():
+                print(record.partition, record.offset, record.key, record.value)
 
 Locks and flushes run in a small thread pool, and concurrent appends share a commit. A task that waits for records on a
 local store uses no thread. Canceling a task does not withdraw records that it has appended or sent, does not skip any

@@ -1,5 +1,6 @@
 """A schema registry: Confluent's REST API for Avro, JSON Schema and Protobuf, kept in a store's topic `_schemas`.
 
+    import kafkalite
     from kafkalite.registry import Registry
 
     with kafkalite.connect("shop.klite") as store, Registry(store) as registry:

@@ -24,10 +24,9 @@ from tests.project.test_docs import PAGES, ROOT, Block, blocks
 CONFIG = f"""
 [mypy]
 strict = True
+warn_unused_configs = False
 mypy_path = {ROOT}
 untyped_calls_exclude = confluent_kafka
-# Notebooks and `python -m asyncio` allow it.
-disable_error_code = top-level-await
 
 [mypy-kafkalite.*]
 follow_imports = silent
@@ -35,6 +34,10 @@ follow_imports = silent
 # These have no type information, or the gate does not install them.
 [mypy-django.*,pandas.*,polars.*,pyarrow.*,quixstreams.*]
 ignore_missing_imports = True
+
+[mypy-page_docs_how_to_django_md.*,page_docs_how_to_stream_processing_md.*]
+disallow_subclassing_any = False
+disallow_untyped_decorators = False
 """
 NOT_EXAMPLES = {
     "kafkalite/contrib/eventsourcing.py",  # environment variables
@@ -96,14 +99,14 @@ def write_package(package: Path, examples: list[Block]) -> None:
 
 def type_errors(examples: dict[str, list[Block]]) -> list[str]:
     """Return mypy's messages, each beginning with `PAGE:LINE:`."""
-    packages = {f"page_{number}": name for number, name in enumerate(examples)}
+    packages = {re.sub(r"\W", "_", f"page_{name}"): name for name in examples}
     with tempfile.TemporaryDirectory() as directory:
         for package, name in packages.items():
             write_package(Path(directory, package), examples[name])
         Path(directory, "mypy.ini").write_text(CONFIG, encoding="utf-8")
         command = [sys.executable, "-m", "mypy", "--no-error-summary", "--no-color-output", *packages]
         done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=directory)
-    messages = re.sub(r"(?m)^(page_\d+)[^:]*", lambda found: packages[found[1]], done.stdout + done.stderr)
+    messages = re.sub(r"(?m)^(page_\w+)[^:]*", lambda found: packages[found[1]], done.stdout + done.stderr)
     assert bool(messages) == bool(done.returncode), done
     return messages.splitlines()
 

@@ -1,7 +1,7 @@
 """A backend for `django.tasks`, and the command `kafkalite_worker`, which runs its tasks. It needs the extra `django`.
 
     INSTALLED_APPS = [..., "kafkalite.contrib.django"]
-    TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": path}}}
+    TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": "jobs.klite"}}}
 
 It is an adapter of `kafkalite.tasks`, which has the states and the retries. From the bottom up:
 
