@@ -392,8 +392,35 @@ class Topic(Generic[K, V]):
         sync._check_tail(n)
         return RecordIterator(self._context, partial(self._sync._tail_reader, n, sync._key_filter(key)), in_thread=True)
 
+    async def delete_key(self, key: K | None) -> int:
+        """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.
+
+        The topic must have `key_index=True`. Afterward no read returns the records, and the key is new for `get` and
+        `expected_key_offset`. Other records keep their offsets. A compacted topic also gets a tombstone for the key.
+        A reader may still deliver records that it had already fetched. The bytes stay in the store's files until
+        `Store.compact(purge=True)`.
+
+        If the task is canceled, the key may still be deleted.
+
+        Args:
+            key: The key to delete.
+
+        Returns:
+            The number of deleted records.
+
+        Raises:
+            ConfigError: The key is `None`, as that of a record without a key.
+            TopicSettingsError: The topic has no key index.
+            RecordTooLargeError: The batches that contain the key exceed `max_commit_bytes`. Nothing was deleted.
+            CorruptRecordError: A batch that contains the key is damaged. Nothing was deleted.
+            StoreBusyError: The store was being cleaned for 60 seconds. Nothing was deleted.
+            StoreFullError: There is no room for the rewritten batches. Nothing was deleted.
+            OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        return await self._context.threads.call(partial(self._checked_sync().delete_key, key), MAINTENANCE)
+
     delete_records = in_thread(sync.Topic.delete_records)
-    delete_key = in_thread(sync.Topic.delete_key, MAINTENANCE)
     beginning_offsets = as_lookup(sync.Topic.beginning_offsets)
     end_offsets = as_lookup(sync.Topic.end_offsets)
     offsets_for_time = in_thread(sync.Topic.offsets_for_time, MAINTENANCE)

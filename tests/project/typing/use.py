@@ -160,4 +160,5 @@ def pass_on(
     tx.cancel(names, sent.schedule_id)
     tx.get(names, raw.key)  # type: ignore[misc]  # error
     names.get(raw.key)  # type: ignore[arg-type]  # error
+    names.delete_key(raw.key)  # type: ignore[arg-type]  # error
     names.read(key=raw.key)  # type: ignore[arg-type]  # error

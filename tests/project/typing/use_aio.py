@@ -110,6 +110,7 @@ async def pass_on(
     await tx.cancel(names, sent.schedule_id)
     await tx.get(names, raw.key)  # type: ignore[misc]  # error
     await names.get(raw.key)  # type: ignore[arg-type]  # error
+    await names.delete_key(raw.key)  # type: ignore[arg-type]  # error
     names.read(key=raw.key)  # type: ignore[arg-type]  # error
 
 
