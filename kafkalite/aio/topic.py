@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from kafkalite import accelerator
@@ -293,7 +292,7 @@ class Topic(Generic[K, V]):
         self,
         partition: int | None = None,
         *,
-        key: K | EllipsisType | None = ...,
+        key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -305,7 +304,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
+                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -321,21 +320,21 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid, or the key is `None`.
+            ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         self._context.check_open()
         check_timeout(timeout)
-        reader = partial(self._sync._reader, partition, sync._key_filter(key), start, until, timeout, nothing_yet)
+        reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
         return RecordIterator(self._context, reader, timeout)
 
     def batches(
         self,
         partition: int | None = None,
         *,
-        key: K | EllipsisType | None = ...,
+        key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -347,7 +346,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
+                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -362,17 +361,17 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid, or the key is `None`.
+            ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         self._context.check_open()
         check_timeout(timeout)
-        reader = partial(self._sync._reader, partition, sync._key_filter(key), start, until, timeout, nothing_yet)
+        reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
         return BatchIterator(self._context, reader, timeout)
 
-    def tail(self, n: int = 10, *, key: K | EllipsisType | None = ...) -> AsyncIterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Canceling a task that is waiting on the iterator does not skip any record.
@@ -380,17 +379,17 @@ class Topic(Generic[K, V]):
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. The default, `...`, means any key.
+                partitions backward until it has found them. `None` means any key.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
 
         Raises:
-            ConfigError: `n` is negative or not an integer, or the key is `None`.
+            ConfigError: `n` is negative or not an integer.
         """
         self._context.check_open()
         sync._check_tail(n)
-        return RecordIterator(self._context, partial(self._sync._tail_reader, n, sync._key_filter(key)), in_thread=True)
+        return RecordIterator(self._context, partial(self._sync._tail_reader, n, key), in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:
         """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.

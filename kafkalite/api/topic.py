@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
@@ -553,7 +552,7 @@ class Topic(Generic[K, V]):
         self,
         partition: int | None = None,
         *,
-        key: K | EllipsisType | None = ...,
+        key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -563,7 +562,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
+                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -578,18 +577,18 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid, or the key is `None`.
+            ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self._store, timeout).records()
+        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout).records()
 
     def batches(
         self,
         partition: int | None = None,
         *,
-        key: K | EllipsisType | None = ...,
+        key: K | None = None,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -599,7 +598,7 @@ class Topic(Generic[K, V]):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. The default, `...`, reads all records.
+                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -614,12 +613,12 @@ class Topic(Generic[K, V]):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration.
-            ConfigError: A position or the partition is invalid, or the key is `None`.
+            ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self._store, timeout)
+        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout)
 
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
@@ -688,22 +687,22 @@ class Topic(Generic[K, V]):
             from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
-    def tail(self, n: int = 10, *, key: K | EllipsisType | None = ...) -> Iterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | None = None) -> Iterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. The default, `...`, means any key.
+                partitions backward until it has found them. `None` means any key.
 
         Returns:
             An iterator of records, oldest first within each partition. Printing it shows them without consuming them.
 
         Raises:
-            ConfigError: `n` is negative or not an integer, or the key is `None`.
+            ConfigError: `n` is negative or not an integer.
         """
         _check_tail(n)
-        return Tail(Batches(self._tail_reader(n, _key_filter(key)), self._store).records())
+        return Tail(Batches(self._tail_reader(n, key), self._store).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
@@ -824,13 +823,6 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     if not isinstance(topic, Topic) or topic._backend.identity is not backend.identity:
         raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
     return topic._encoder
-
-
-def _key_filter(key: K | EllipsisType | None) -> K | None:
-    """Return the key to read, or None for all. `read(key=record.key)` must never return the records of other keys."""
-    if key is None:
-        raise ConfigError("key=None cannot be looked up: skip records without a key, or omit key= to read all records")
-    return None if key is ... else key
 
 
 def _check_tail(n: int) -> None:

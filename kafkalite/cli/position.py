@@ -77,7 +77,7 @@ def _before_last(
     if key is not None and is_chosen and topic.settings.get("key_index"):
         records = [one for number in bounds for one in deque(topic.read(number, key=key), count)]
     else:
-        records = topic.tail(count, key=... if key is None else key) if count else ()
+        records = topic.tail(count, key=key) if count else ()
     for record in records:
         if record.offset < offsets.get(record.partition, 0):
             offsets[record.partition] = record.offset
@@ -89,7 +89,7 @@ def _after_first(
 ) -> int:
     """Return the offset of the record that follows the first `count` records, or else the end."""
     if count < end - start:
-        for batch in topic.batches(partition, key=... if key is None else key, start=start, until=end):
+        for batch in topic.batches(partition, key=key, start=start, until=end):
             if count < len(batch):
                 return batch[count].offset
             count -= len(batch)

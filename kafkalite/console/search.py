@@ -248,7 +248,7 @@ def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
 
 
 def _history(topic: Raw, partition: int, key: bytes, offsets: range) -> Iterator[RawRecord]:
-    return topic.read(partition, key=... if key is None else key, start=offsets.start, until=offsets.stop)
+    return topic.read(partition, key=key, start=offsets.start, until=offsets.stop)
 
 
 def _read_windows(

@@ -57,8 +57,7 @@ class StoredRecords:
 def _history(topic: RawTopic, ranges: dict[int, range], key: bytes) -> Iterator[RawBatch]:
     """Read a key in every partition, because a producer may have chosen one."""
     for number, offsets in ranges.items():
-        if offsets:
-            yield from topic.batches(number, key=... if key is None else key, start=offsets.start, until=offsets.stop)
+        yield from topic.batches(number, key=key, start=offsets.start, until=offsets.stop) if offsets else ()
 
 
 def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> dict[int, range]:

@@ -193,8 +193,7 @@ class ReadRange(NamedTuple):
 
     def batches(self) -> Iterator[Batch]:
         """Read the batches; raises the errors of `Topic.batches`."""
-        key = ... if self.key is None else self.key
-        return self.topic.batches(self.partition, key=key, start=self.start, until=self.until)
+        return self.topic.batches(self.partition, key=self.key, start=self.start, until=self.until)
 
 
 def _scans(

@@ -75,7 +75,7 @@ async def test_positions_are_those_of_the_call_although_the_index_is_busy(path: 
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(Context, "can_read_now", lambda _: False)
                 bounded = [topic.read(), topic.read(key=b"k"), store.read(["t"]), consumer.records(), worker.records()]
-                following = [topic.read(key=key, start="latest", until=None) for key in (..., b"k")]
+                following = [topic.read(key=key, start="latest", until=None) for key in (None, b"k")]
                 following.append(store.read(["t"], start="latest", until=None))
                 batches = topic.batches(start="latest", until=None)
             await topic.append(b"after", key=b"k")

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
-from types import EllipsisType
 from typing import Any
 
 import pytest
@@ -20,7 +19,7 @@ Steps = Iterator[object]
 """Runs until its first `yield` before the leader is stopped, and to its end afterward."""
 
 
-def follows(key: bytes | EllipsisType, store: kafkalite.Store) -> Steps:
+def follows(key: bytes | None, store: kafkalite.Store) -> Steps:
     records = store.topic("t").read(key=key, until=None)
     yield next(records)
     assert next(records).value == b"b"
@@ -46,7 +45,7 @@ def once(call: Callable[[kafkalite.Store], object], store: kafkalite.Store) -> S
 
 
 CALLS: dict[str, Callable[[kafkalite.Store], Steps]] = {
-    "read": partial(follows, ...),
+    "read": partial(follows, None),
     "read a key": partial(follows, b"k"),
     "consumer group": partial(iterates, "consumer"),
     "classic group": partial(iterates, "classic"),
