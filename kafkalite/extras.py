@@ -20,6 +20,7 @@ MIN_VERSIONS: Final = {
     "wire": {"crc32c": "2.7", "cramjam": "2.9", "google-re2": "1.1", "lz4": "4.3", "scramp": "1.4.5"},
     "backup": {"obstore": "0.12"},
     "django": {"django": "5.2", "django-tasks": "0.12"},
+    "dlt": {"dlt": "1.31"},
     "eventsourcing": {"eventsourcing": "9.5.6"},
 }  # fmt: skip
 """As in `pyproject.toml`, which a test compares. A checkout that is not installed has no metadata to read them from."""

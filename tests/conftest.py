@@ -169,6 +169,7 @@ def isolate_from_the_shell() -> None:
     """Remove the variables that would change results, and keep requests to local servers away from a proxy."""
     for name in filter(INHERITED.fullmatch, list(os.environ)):
         del os.environ[name]
+    os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
     direct = [os.environ.get("no_proxy") or os.environ.get("NO_PROXY"), "127.0.0.1,localhost"]
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = ",".join(filter(None, direct))
 

@@ -6,6 +6,7 @@ It refuses to run as root, so root starts it as the user `postgres`. Needs Debia
 
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -28,6 +29,9 @@ def postgres(directory: Path) -> Iterator[str]:
     options = ["wal_level=logical", "listen_addresses=127.0.0.1", "unix_socket_directories=", f"port={port}"]
     command = [*as_user, _program("postgres"), "-D", str(data), *(f"--{option}" for option in options)]
     with running(command, port, directory / "postgres.log"):
+        is_ready = [_program("pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
+        while subprocess.run(is_ready, check=False).returncode == 1:  # it listens, but is still starting
+            time.sleep(0.05)
         yield f"postgresql://tester@127.0.0.1:{port}/postgres"
 
 

@@ -80,6 +80,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "watchfiles": {"tasks.reloading": "notices changed files (extra `cli`)"},
     "cronsim": {"tasks.cron": "cron expressions"},
     "msgspec": {
+        "contrib.dlt": "the markers of loads, and typed values as rows",
         "tasks": "the states and the arguments of tasks",
         "formats.serde": "typed JSON and MessagePack, imported when a typed topic is first used",
         "formats.decoded": "writes decoded values as JSON",
@@ -104,6 +105,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "pandas": {"api.query_result": "the return type of `df`"},
     "polars": {"api.query_result": "the return type of `pl`"},
     "obstore": {"backup.bucket": "object storage (extra `backup`)"},
+    "dlt": {"contrib.dlt": "its source and destination (extra `dlt`)"},
     "eventsourcing": {"contrib.eventsourcing": "its persistence module (extra `eventsourcing`)"},
     "django": {"contrib.django": "its task backend (extra `django`)"},
     "asgiref": {"contrib.django": "Django's way to call blocking code from asyncio"},

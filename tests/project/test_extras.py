@@ -24,6 +24,7 @@ FEATURES = {
     "wire": ("crc32c", "kafkalite.serve(':memory:', port=0)"),
     "backup": ("obstore", "import kafkalite.backup"),
     "django": ("django", "import kafkalite.contrib.django"),
+    "dlt": ("dlt", "import kafkalite.contrib.dlt"),
     "eventsourcing": ("eventsourcing", "import kafkalite.contrib.eventsourcing"),
 }
 

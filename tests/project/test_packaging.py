@@ -180,6 +180,7 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
         ("kafkalite.connect('kafka://localhost:9092')", "kafka"),
         ("import kafkalite.backup", "backup"),
         ("import kafkalite.contrib.django", "django"),
+        ("import kafkalite.contrib.dlt", "dlt"),
         ("import kafkalite.contrib.eventsourcing", "eventsourcing"),
         ("import kafkalite.metrics", "metrics"),
         ("import kafkalite.registry", "registry"),

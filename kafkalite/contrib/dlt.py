@@ -1,0 +1,439 @@
+"""A source and a destination for the `dlt` package. They need the extra `dlt`.
+
+dlt extracts rows into the files of a *load* in its local folder, with the state that says where to continue. If
+that folder is lost, the next load extracts other rows, or the same ones in another order, and a topic cannot take back
+what the lost load has appended. So the destination appends nothing to a table's topic until the store has all rows:
+
+    1. begin     The load replaces the pipeline's marker, provided that it was extracted from the stored state.
+    2. stage     Each batch becomes one record of `dlt.staging.<hash>`. The marker has the position in each file.
+    3. seal      dlt's state and schema are stored. Until now, the next load would have discarded the batches.
+    4. publish   Each batch is appended to its topic. Any run finishes this before it gets the state.
+
+Each commit also writes the marker, and fails if that has changed. The compacted topic `dlt.pipelines` has three keys
+for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from hashlib import sha256
+from itertools import islice
+from typing import Annotated, Any, Final, Self, cast
+
+import msgspec
+
+from kafkalite import JSON, MSGPACK, Record, Store, Topic, Transaction, optional
+from kafkalite.config import MAX_RECORD_BYTES, MIB
+from kafkalite.errors import OffsetConflictError, OffsetOutOfRangeError, UnsupportedError, UsageError
+from kafkalite.extras import Extra
+
+with Extra(__name__, "dlt", error=ModuleNotFoundError):
+    import dlt
+    from dlt.common.configuration import NotResolved, configspec
+    from dlt.common.configuration.container import Container
+    from dlt.common.destination import Destination, DestinationCapabilitiesContext, client
+    from dlt.common.destination.exceptions import DestinationTerminalException, DestinationUndefinedEntity
+    from dlt.common.json import custom_encode, json
+    from dlt.common.storages import FileStorage
+    from dlt.common.storages.load_package import LoadPackageStateInjectableContext
+    from dlt.destinations.impl.filesystem.filesystem import FilesystemClient
+    from dlt.extract import DltResource
+
+__all__ = ["destination", "source"]
+
+BATCH_ROWS: Final = 2000
+BATCH_BYTES: Final = MIB
+EPOCH: Final = datetime.fromtimestamp(0, UTC)
+DISCARD: Final = "call pipeline.drop() to discard dlt's local folder, and run the pipeline again"
+
+
+def source(
+    store: Store,
+    topic: str,
+    *,
+    key: Any = str,
+    value: Any = JSON,
+    max_records: int | None = None,
+    skip_removed: bool = False,
+    delete_incomplete: bool = False,
+) -> DltResource:
+    """Return a resource that extracts the records that were appended since the pipeline's last load.
+
+    Args:
+        store: The open store.
+        topic: The topic's name, which is also the resource's.
+        key: The type or serde of keys, as for `Store.topic`.
+        value: The type or serde of values.
+        max_records: The most records that one run extracts from each partition.
+        skip_removed: Whether to continue, instead of failing, if records were removed before they were extracted.
+        delete_incomplete: Whether to delete the files that a lost load has left in the `filesystem` destination,
+            instead of failing. No other run may be writing to the table.
+    """
+
+    def rows() -> Iterator[Any]:
+        hints = _prepare_table(delete_incomplete)
+        raw = store.topic(topic, create=False)
+        typed = store.topic(topic, key=key, value=optional(value), create=False)
+        state = dlt.current.resource_state()
+        if state.setdefault("topic_id", raw.topic_id) != raw.topic_id:
+            raise _replaced(raw, "it was deleted and created again, or this is another store")
+        ends, starts = raw.end_offsets(), raw.beginning_offsets()
+        positions = state.setdefault("partitions", {str(one): {"next": start} for one, start in starts.items()})
+        _check_history(raw, positions)
+        for partition, end in ends.items():
+            position = positions.setdefault(str(partition), {"next": 0})
+            start = max(position["next"], starts[partition])
+            if start > position["next"] and not skip_removed:
+                raise OffsetOutOfRangeError(
+                    f"offsets {position['next']} to {start - 1} of partition {partition} of topic {topic!r} were "
+                    "removed before they were loaded: raise its retention, and pass skip_removed=True for one run"
+                )
+            records = islice(typed.read(partition, start=start, until=max(start, end)), max_records)
+            count, last = 0, start - 1
+            while batch := list(islice(records, BATCH_ROWS)):
+                count, last = count + len(batch), batch[-1].offset
+                yield dlt.mark.with_hints([*map(_row, batch)], hints)
+            if count:
+                position |= {"last": last, "digest": _digest(raw, partition, last)}
+            position["next"] = last + 1 if count == max_records else max(start, end)
+
+    return dlt.resource(rows, name=topic, section="kafkalite", max_table_nesting=0)
+
+
+def _prepare_table(delete_incomplete: bool) -> Any:
+    """Make it safe to repeat the rows of a lost load. Return the hints that this takes."""
+    pipeline, resource = dlt.current.pipeline(), dlt.current.resource()
+    if resource.limit:
+        raise UnsupportedError("add_limit can drop records that count as extracted: pass max_records to the source")
+    if not pipeline.destination or resource.write_disposition != "append":
+        return dlt.mark.make_hints()
+    target = pipeline.destination.client_class
+    if issubclass(target, FilesystemClient):
+        with suppress(DestinationUndefinedEntity):  # nothing was loaded yet
+            _check_files(pipeline, resource.table_name, delete_incomplete)
+    elif pipeline.destination.capabilities().supported_merge_strategies:
+        return dlt.mark.make_hints(write_disposition="merge", primary_key=["_topic", "_partition", "_offset"])
+    return dlt.mark.make_hints()
+
+
+def _check_files(pipeline: dlt.Pipeline, table: Any, delete: bool) -> None:
+    """Find the files of loads that have stored neither their state nor their completion."""
+    files = cast("FilesystemClient", pipeline.destination_client())
+    if callable(table) or "{load_id}" not in files.config.layout:
+        raise UnsupportedError("incomplete loads cannot be found: use a fixed table name, and {load_id} in the layout")
+    stored = files.get_stored_state(pipeline.pipeline_name)
+    known = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
+    if stored and not known and stored.version_hash != _extracted_hash(pipeline.state):
+        raise UsageError(f"the local state of pipeline {pipeline.pipeline_name!r} is not the stored one: {DISCARD}")
+    load_ids = re.compile(r"\d{10}\.\d+").findall
+    known += load_ids(" ".join(files.list_table_files(files.schema.loads_table_name)))
+    last = stored.as_doc()["_dlt_load_id"] if stored else ""
+    for path in files.list_table_files(files.schema.naming.normalize_tables_path(table)):
+        found = load_ids(path.removeprefix(files.dataset_path))
+        if found and found[0] > last and found[0] not in known:
+            if not delete:
+                raise UsageError(
+                    f"{path} is from a load that has not completed, and its rows would be loaded twice: if no other "
+                    "run is writing to this table, pass delete_incomplete=True"
+                )
+            files.fs_client.rm(path)
+
+
+def _extracted_hash(state: Any) -> Any:
+    """Return the hash of the last state that a local state has put into a load, or was restored from."""
+    return state["_local"].get("_last_extracted_hash")
+
+
+def _check_history(raw: Topic[Any, Any], positions: dict[str, Any]) -> None:
+    """Detect a restored store, which keeps its topic ids, but reuses offsets."""
+    ends = raw.end_offsets(isolation_level="read_uncommitted")
+    for partition, position in positions.items():
+        if position["next"] > ends.get(int(partition), 0):
+            raise _replaced(raw, f"partition {partition} ends before offset {position['next']}, as after a restore")
+        if "last" in position and _digest(raw, int(partition), position["last"]) not in (None, position["digest"]):
+            raise _replaced(raw, f"offset {position['last']} of partition {partition} has changed, as after a restore")
+
+
+def _digest(raw: Topic[Any, Any], partition: int, offset: int) -> str | None:
+    with suppress(OffsetOutOfRangeError):
+        for record in raw.read(partition, start=offset, until=offset + 1):
+            return sha256(repr((record.timestamp_ms, record.key, record.value)).encode()).hexdigest()
+    return None
+
+
+def _replaced(topic: Topic[Any, Any], reason: str) -> UsageError:
+    return UsageError(f"topic {topic.name!r} was replaced since the last load ({reason}): load it into a new dataset")
+
+
+def _row(record: Record[Any, Any]) -> dict[str, Any]:
+    value = _plain(record.value)
+    fields = value if isinstance(value, dict) else {"_is_tombstone": True} if value is None else {"_value": value}
+    timestamp = EPOCH + timedelta(milliseconds=record.timestamp_ms)
+    row = {"_topic": record.topic, "_partition": record.partition, "_offset": record.offset, "_timestamp": timestamp}
+    if record.key is not None:
+        row["_key"] = _plain(record.key)
+    if isinstance(value, dict) and not isinstance(record.value, dict):
+        row["_type"] = type(record.value).__name__
+    if reserved := sorted(row.keys() & fields.keys()):
+        raise UsageError(
+            f"offset {record.offset} of partition {record.partition} of topic {record.topic!r} has the reserved "
+            f"fields {reserved}: pass value=str, or a class without them"
+        )
+    return fields | row
+
+
+def _plain(value: Any) -> Any:
+    """Convert instances to dicts, and keep the types that dlt has columns for."""
+    kept = (bytes, date, datetime, time, Decimal)
+    return msgspec.to_builtins(value, builtin_types=kept, enc_hook=custom_encode)
+
+
+class _Marker(msgspec.Struct):
+    """The progress of a pipeline's latest load. Its unpublished batches are at the offsets `start` to `end`."""
+
+    load_id: str = ""
+    files: dict[str, int] = {}  # the number of staged rows of each unfinished file
+    staging_id: str = ""
+    start: int = 0
+    end: int = 0
+    is_sealed: bool = False
+
+
+class _Loads:
+    """What a store knows about one pipeline, and the four steps of its loads."""
+
+    def __init__(self, store: Store, name: str) -> None:
+        self._store, self._name = store, name
+        self._documents = store.topic(
+            "dlt.pipelines", key=str, partitions=1, key_index=True, cleanup_policy="compact",
+            max_message_bytes=MAX_RECORD_BYTES,
+        )  # fmt: skip
+        staging = f"dlt.staging.{sha256(name.encode()).hexdigest()[:16]}"
+        self._staging = store.topic(
+            staging, value=MSGPACK, partitions=1, retention_ms=-1, max_message_bytes=MAX_RECORD_BYTES
+        )
+
+    def get(self, kind: str) -> Any:
+        record = self._documents.get(f"{self._name}/{kind}")
+        return json.typed_loadb(record.value) if record and record.value else None
+
+    @contextmanager
+    def update(self, load_id: str | None = None) -> Iterator[tuple[Transaction, _Marker]]:
+        """Commit a transaction with the changed marker, which must be that of `load_id`."""
+        with self._store.transaction() as tx:
+            record = tx.get(self._documents, f"{self._name}/marker")
+            marker = msgspec.json.decode((record and record.value) or b"{}", type=_Marker)
+            before = msgspec.json.encode(marker)
+            if load_id and (marker.load_id, marker.staging_id) != (load_id, self._staging.topic_id):
+                raise _refusal(f"load {load_id} was superseded by another run, or its staged rows were deleted")
+            yield tx, marker
+            if (after := msgspec.json.encode(marker)) != before:
+                tx.send(self._documents, after, key=f"{self._name}/marker")
+
+    def begin(self, load_id: str, files: list[str], base_hash: str | None) -> None:
+        self.publish()
+        with self.update() as (_, marker):
+            if marker.is_sealed and marker.load_id == load_id:
+                return
+            is_publishing = marker.is_sealed and marker.start < marker.end
+            if is_publishing or (self.get("state") or {}).get("version_hash") != base_hash:
+                raise _refusal(f"load {load_id} is outdated, because another run was faster or the store was restored")
+            marker.load_id, marker.files, marker.is_sealed = load_id, dict.fromkeys(files, 0), False
+            marker.staging_id = self._staging.topic_id
+            marker.start = marker.end = self._staging.end_offsets()[0]
+        self._staging.delete_records({0: marker.start})
+
+    def stage(self, load_id: str, file: str, topic: str, records: Iterator[tuple[bytes | None, bytes]]) -> None:
+        with self.update(load_id) as (_, marker):
+            position = marker.files.get(file)  # none for a finished file, and for that of dlt's state
+        records = islice(records, position, None)
+        while position is not None:
+            batch = list(_take_batch(records))
+            with self._store.transaction() as trial:  # after the seal, it would be too late to refuse a row
+                self._send(trial, topic, batch)
+                trial.abort()
+            with self.update(load_id) as (tx, marker):
+                if marker.files.pop(file, None) != position:
+                    raise _refusal(f"another run is loading {file}")
+                position = position + len(batch) if batch else None
+                if position is not None:
+                    tx.send(self._staging, [topic, batch], expected_end_offset=marker.end)
+                    marker.files[file], marker.end = position, marker.end + 1
+
+    def seal(self, load_id: str, **documents: Any) -> None:
+        with self.update(load_id) as (tx, marker):
+            if marker.files:
+                raise _refusal(f"nothing of load {load_id} was appended, because {sorted(marker.files)} failed")
+            marker.is_sealed = True
+            for kind, document in documents.items():
+                if document:
+                    tx.send(self._documents, json.typed_dumpb(document), key=f"{self._name}/{kind}")
+
+    def publish(self) -> None:
+        while (seen := _Marker(**self.get("marker") or {})).is_sealed and seen.start < seen.end:
+            if seen.staging_id != self._staging.topic_id:
+                raise DestinationTerminalException(
+                    f"topic {self._staging.name!r} was deleted with rows of load {seen.load_id}: use a new dataset"
+                )
+            try:
+                for record in self._staging.read(0, start=seen.start, until=seen.end):
+                    with self.update() as (tx, marker):
+                        if marker != seen:
+                            break
+                        self._send(tx, *record.value)
+                        marker.start += 1
+                    seen = marker
+                    self._staging.delete_records({0: marker.start})
+            except (OffsetConflictError, OffsetOutOfRangeError):
+                self._store.flush()
+                if _Marker(**self.get("marker")) == seen:  # otherwise, another run has published the batch
+                    raise
+        if seen.staging_id == self._staging.topic_id:
+            self._staging.delete_records({0: seen.start})
+
+    def _send(self, tx: Transaction, topic: str, batch: list[Any]) -> None:
+        tx.send_many(self._store.topic(topic), [value for _, value in batch], keys=[key for key, _ in batch])
+
+
+def _take_batch(records: Iterator[tuple[bytes | None, bytes]]) -> Iterator[tuple[bytes | None, bytes]]:
+    size = 0
+    for key, value in islice(records, BATCH_ROWS):
+        yield key, value
+        if (size := size + len(value)) >= BATCH_BYTES:
+            return
+
+
+def _refusal(reason: str) -> DestinationTerminalException:
+    return DestinationTerminalException(f"{reason}: {DISCARD}")
+
+
+class _Job(client.RunnableLoadJob):
+    _job_client: "_Client"
+
+    def run(self) -> None:
+        topic = ".".join(filter(None, [self._job_client.config.dataset_name, self.load_table_name]))
+        try:
+            with FileStorage.open_zipsafe_ro(self._file_path, "rb") as lines:
+                self._job_client.loads().stage(self._load_id, self.job_id(), topic, self._records(lines))
+        except UsageError as error:  # dlt retries any other error
+            raise DestinationTerminalException(str(error)) from error
+
+    def _records(self, lines: Iterable[bytes]) -> Iterator[tuple[bytes | None, bytes]]:
+        columns = self._schema.get_table_columns(self.load_table_name, include_incomplete=True)
+        key_names = sorted(name for name, column in columns.items() if column.get("primary_key"))
+        has_nested_tables = any(table.get("parent") for table in self._schema.tables.values())
+        for line in lines:
+            row = dict.fromkeys(columns) | json.loadb(line)  # dlt omits nulls
+            key = row[key_names[0]] if len(key_names) == 1 else [row[name] for name in key_names]
+            row.pop("_dlt_load_id", None)
+            if not has_nested_tables:
+                row.pop("_dlt_id", None)
+            yield (key.encode() if isinstance(key, str) else json.dumpb(key) if key_names else None), json.dumpb(row)
+
+
+@configspec
+class _Configuration(client.DestinationClientDwhConfiguration):
+    destination_type: Annotated[str, NotResolved()] = "kafkalite"
+    dataset_name: Annotated[str | None, NotResolved()] = None  # type: ignore[assignment]
+
+    def __str__(self) -> str:
+        return "kafkalite"
+
+
+class _Client(client.JobClientBase, client.WithStateSync):
+    config: _Configuration
+    store: Store
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def loads(self, pipeline: str | None = None) -> _Loads:
+        pipeline = pipeline or dlt.current.pipeline().pipeline_name
+        return _Loads(self.store, f"{self.config.dataset_name or ''}/{pipeline}")
+
+    def verify_schema(self, only_tables: Any = None, new_jobs: Any = None) -> Any:
+        """Begin the load. dlt calls this before the first job, and not again when it resumes."""
+        tables = super().verify_schema(only_tables, new_jobs)
+        package = Container()[LoadPackageStateInjectableContext]
+        for table in tables:
+            if (mode := table["write_disposition"]) not in ("append", "skip"):
+                raise _refusal(f"table {table['name']!r} has the write disposition {mode!r}, but must have 'append'")
+        if package.state.get("dropped_tables") or package.state.get("truncated_tables"):
+            raise _refusal("a topic cannot be refreshed, dropped or truncated, only loaded again as a new dataset")
+        if len(names := dlt.current.pipeline().schema_names) > 1:  # their rows and state would be in separate loads
+            raise _refusal(f"the sources {sorted(names)} need a pipeline each")
+        base = json.typed_loads(package.storage.load_pipeline_state(package.load_id)[0] or "")
+        files = [job.job_id() for job in new_jobs if job.table_name != self.schema.state_table_name]
+        self.loads().begin(package.load_id, files, _extracted_hash(base))
+        return tables
+
+    def create_load_job(self, table: Any, file_path: str, load_id: str, restore: bool = False) -> _Job:  # noqa: ARG002
+        return _Job(file_path)
+
+    def complete_load(self, load_id: str) -> None:
+        loads, schema, package = self.loads(), self.schema, dlt.current.load_package_state()["state"]
+        info = [schema.version_hash, schema.name, schema.version, schema.ENGINE_VERSION, package["created_at"]]
+        loads.seal(load_id, state=package.get("pipeline_state"), schema=[*info, json.dumps(schema.to_dict())])
+        loads.publish()
+        self.store.flush()
+
+    def get_stored_state(self, pipeline_name: str) -> client.StateInfo | None:
+        loads = self.loads(pipeline_name)
+        if not loads.get("marker") and not dlt.current.pipeline().has_pending_data:
+            raise DestinationUndefinedEntity(pipeline_name)  # dlt then clears the folder, which is of an earlier store
+        state = loads.get("state")
+        loads.publish()
+        return client.StateInfo(**state) if state else None
+
+    def get_stored_schema(self, schema_name: str | None = None) -> Any:
+        info = (stored := self.loads().get("schema")) and client.StorageSchemaInfo(*stored)
+        return info if info and schema_name in (None, info.schema_name) else None
+
+    def get_stored_schema_by_hash(self, version_hash: str) -> Any:
+        info = self.get_stored_schema()
+        return info if info and info.version_hash == version_hash else None
+
+    def initialize_storage(self, truncate_tables: Iterable[str] | None = None) -> None:
+        pass
+
+    def is_storage_initialized(self) -> bool:
+        return self.loads().get("marker") is not None
+
+    def drop_storage(self) -> None:
+        raise UnsupportedError("dlt cannot drop topics: call store.delete_topic, and load into a new dataset")
+
+
+class destination(Destination[_Configuration, _Client]):  # noqa: N801  (as dlt names its own)
+    """A destination that appends each table's rows to the topic of its name, as JSON, exactly once.
+
+    Args:
+        store: The open store. Only dlt omits it, when it inspects a pipeline's local folder.
+        **options: dlt's options of every destination, such as `naming_convention`.
+    """
+
+    spec = _Configuration
+    client_class = _Client
+
+    def __init__(self, store: Store | None = None, **options: Any) -> None:
+        super().__init__(**{"destination_name": "kafkalite"} | options)
+        self._store = store
+
+    def _raw_capabilities(self) -> DestinationCapabilitiesContext:
+        capabilities = DestinationCapabilitiesContext.generic_capabilities("jsonl", "direct")
+        capabilities.supported_loader_file_formats = ["jsonl"]
+        capabilities.max_table_nesting = 0
+        capabilities.loader_parallelism_strategy = "sequential"
+        return capabilities
+
+    def client(self, schema: dlt.Schema, initial_config: Any = None) -> _Client:
+        """Return the object through which dlt loads."""
+        if not isinstance(self._store, Store):
+            raise UsageError(f"{self._store!r} is not an open store: pass destination(kafkalite.connect(...))")
+        created = super().client(schema, initial_config)
+        created.store = self._store
+        return created
