@@ -12,7 +12,9 @@ tombstones      A record with a null value says that its key was deleted. The fi
                 then all older records of its key are gone. Tombstones cause a compaction only `delete_retention_ms`
                 after the last one, so with steady deletes each may stay up to twice that long.
 transactions    Compaction ends before the first open transaction. Before that, committed records become plain
-                ones. Aborted records and control batches are removed.
+                ones. Aborted records and control batches are removed, except for a control batch at the very end:
+                librdkafka's position passes that, but not an empty batch, and applications wait for it to reach the
+                high watermark.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
                 the index knows what the producer sent last.
 sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
@@ -480,9 +482,10 @@ class _Log:
             remembered = index.remembered_batches(transaction, self._id)
         horizons = set[int]()
         for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
-            rest = filter_batch(
-                self._batch(row), latest, remembered, self._now_ms, self._settings["delete_retention_ms"]
-            )
+            found = self._batch(row)
+            if found.envelope.is_control and row.last_offset + 1 == end:
+                break
+            rest = filter_batch(found, latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
             if rest.is_changed:
                 self.removed += rest.envelope.count - len(rest.columns.values)
             if rest.horizon_ms is not None:

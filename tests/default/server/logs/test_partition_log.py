@@ -363,6 +363,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
 
     def meanwhile(reader: log_reader.LogReader, header: Envelope) -> bool | None:
         monkeypatch.undo()
+        topic.append(b"after", key=b"b")  # a marker at the end would stay
         store.compact()
         client.send(b"aborted")
         client.end(control.ABORT)
@@ -374,7 +375,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     assert (offsets(found), found.aborted) == ([(0, 0)], [])
     (found,) = logs.fetch(wanted, MOST, reads_committed=True)
     assert isinstance(found, FetchedPartition)
-    assert (offsets(found), found.aborted) == ([(number, number) for number in range(5)], [(7, 3)])
+    assert (offsets(found), found.aborted) == ([(0, 0), (1, 1), (2, 3), (4, 4), (5, 5)], [(7, 4)])
 
 
 def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> None:

@@ -428,12 +428,13 @@ def test_the_marker_of_the_next_transaction_does_not_decide_about_a_compacted_on
     transaction(0, kind)
     reader = LogReader(engine_of(store), engine_of(store).topic("t"), 0, 0)
     assert reader.has_next()
+    topic.append(b"after", key=b"after")  # a marker at the end would stay
     clean(store)
     transaction(1, next_kind)
     found = {}
     while (fetched := reader.next_batch()) is not None:
         found |= dict(zip(fetched.columns.offsets, fetched.columns.values, strict=True))
-    assert found == {0: b"before"} | ({1: b"0"} if kind == control.COMMIT else {3: b"1"})
+    assert found == {0: b"before", 3: b"after"} | ({1: b"0"} if kind == control.COMMIT else {4: b"1"})
 
 
 def test_compaction_gets_past_a_transaction_that_began_before_more_keys_than_fit_into_memory(
