@@ -219,7 +219,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT n FROM orders ORDER BY n", "ORDER BY"),
         ("SELECT DISTINCT n FROM orders", "DISTINCT"),
         ("SELECT n FROM orders LIMIT 3", "LIMIT"),
-        ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "Quix Streams"),
+        ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "docs/how-to/stream-processing"),
         (
             "SELECT a.n FROM orders a JOIN stock b ON a.n = b.n JOIN orders c ON a.n = c.n",
             "JOIN orders, which is not compacted",
@@ -242,7 +242,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT max(n) FROM stock", "max(n)"),
         ("SELECT unnest([n, n]) FROM stock", "unnest"),
         ("SELECT count(*) FROM stock WINDOW TUMBLING (SIZE 1 HOUR)", "time_bucket"),
-        ("SELECT count(*) FROM orders WINDOW SESSION (1 HOUR)", "Quix Streams"),
+        ("SELECT count(*) FROM orders WINDOW SESSION (1 HOUR)", "docs/how-to/stream-processing"),
         ("SELECT n FROM orders WINDOW TUMBLING (SIZE 1 HOUR)", "without an aggregate"),
         ("SELECT n FROM orders WHERE random() < 0.5", "random()"),
         ("SELECT n FROM orders WHERE _timestamp > ago(INTERVAL 1 HOUR)", "now()"),

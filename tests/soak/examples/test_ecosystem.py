@@ -64,7 +64,6 @@ def test_mirror_maker_copies_both_ways(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("script", "packages"),
     [
-        ("quix_streams", ["quixstreams"]),
         ("fast_stream", ["faststream[confluent]"]),
         ("celery_tasks", ["celery", "kombu[confluentkafka]"]),
     ],
