@@ -2,7 +2,7 @@
 
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 from quixstreams import Application
 from quixstreams.kafka import ConnectionConfig
@@ -10,18 +10,28 @@ from quixstreams.kafka import ConnectionConfig
 import kafkalite
 
 
+def delete_user(store: kafkalite.Store, user: str) -> None:
+    """Delete a user, unless a process that started at the same time was faster."""
+    with suppress(kafkalite.errors.ConfigError):
+        store.admin.delete_user(user)
+
+
 @contextmanager
 def application(store: kafkalite.Store, group: str) -> Iterator[Application]:
     """Serve the store, and yield an exactly-once application. Raises `StoreBusyError` if it is already served."""
-    with kafkalite.serve(store, port=0) as server:
-        # Every local user can reach the port. Serve first, so that a second process cannot change the password.
-        password = secrets.token_urlsafe()
-        store.admin.add_user("quix", password)
+    user, password = f"embedded-quix-{secrets.token_hex(4)}", secrets.token_urlsafe()
+    with ExitStack() as stack:
+        store.admin.add_user(user, password)  # before the port opens, since every local user can reach it
+        stack.callback(delete_user, store, user)
+        server = stack.enter_context(kafkalite.serve(store, port=0, super_users=f"User:{user}"))
+        for other in store.admin.users():
+            if other.startswith("embedded-quix-") and other != user:  # left by a killed process
+                delete_user(store, other)
         login = {
             "bootstrap.servers": server.bootstrap,
             "security.protocol": "sasl_plaintext",
             "sasl.mechanism": "SCRAM-SHA-512",
-            "sasl.username": "quix",
+            "sasl.username": user,
             "sasl.password": password,
         }
         yield Application(

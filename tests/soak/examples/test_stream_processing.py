@@ -258,13 +258,13 @@ def test_the_join_is_the_same_whichever_topic_arrives_first(order: str, python: 
     assert results()["joined"] == [row for row in expected["joined"] if row[1] < end]
 
 
-def refusal(bootstrap: str, password: str | None = None) -> str:
+def refusal(bootstrap: str, user: str | None = None) -> str:
     """The errors of a client that tries to list the topics, or "" if it can."""
     errors = []
     config = {"bootstrap.servers": bootstrap, "error_cb": errors.append}
-    if password:
+    if user:
         config |= {"security.protocol": "sasl_plaintext", "sasl.mechanism": "SCRAM-SHA-512"}
-        config |= {"sasl.username": "quix", "sasl.password": password}
+        config |= {"sasl.username": user, "sasl.password": "guess"}
     client = AdminClient(config)
     while not errors:
         try:
@@ -277,17 +277,20 @@ def refusal(bootstrap: str, password: str | None = None) -> str:
 
 
 def test_other_clients_and_a_second_process_are_refused(python: Path) -> None:
+    with running(python, "-c", COUNTER, "a") as killed:
+        assert killed.stdout.readline()
+        killed.kill()
     with running(python, "-c", COUNTER, "a") as first:
         bootstrap = first.stdout.readline().strip()
+        with kafkalite.connect("flights.klite") as store:
+            (user,) = store.admin.users()
         assert refusal(bootstrap)
-        assert "the password is wrong" in refusal(bootstrap, "guess")
+        assert "the password is wrong" in refusal(bootstrap, user)
         assert "StoreBusyError" in run(python, "pipeline.py", status=1).stderr
         assert first.communicate(timeout=PATIENCE_S)[0] == "[1]\n"  # it logs in only now
 
     with kafkalite.connect("flights.klite") as store:
-        with kafkalite.serve(store, port=0) as server:
-            assert refusal(server.bootstrap)
-        store.admin.delete_user("quix")
+        assert store.admin.users() == []
         with kafkalite.serve(store, port=0) as server:
             assert "StoreBusyError" in run(python, "pipeline.py", status=1).stderr
             assert not refusal(server.bootstrap)
