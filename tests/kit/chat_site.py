@@ -1,0 +1,97 @@
+"""Runs a copy of `examples/chat` with another language model: two web workers, two task workers, and browser pages."""
+
+import os
+import re
+import shutil
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.kit.forks import until
+from tests.kit.procs import Child, is_running
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
+PAGES_PER_USER = 5
+"""A browser opens six connections to a site, and a reload needs one of them."""
+HIDE_ANSWER = "addEventListener('load', () => document.querySelector('#answer')?.toggleAttribute('hidden'))"
+"""Drawing 50 pages without a GPU would take more than two cores."""
+
+
+@dataclass
+class Site:
+    url: str
+    web: Child
+    tasks: Child
+
+
+def copy_example(directory: Path, model: str) -> None:
+    """`model` is source code that defines `generate`."""
+    for path in (*EXAMPLE.glob("*.py"), EXAMPLE / "index.html"):
+        shutil.copy(path, directory)
+    with (directory / "placeholders.py").open("a", encoding="utf-8") as file:
+        file.write(model)
+
+
+def workers_of(parent: Child) -> list[int]:
+    """Return the process ids of a supervisor's running workers, oldest first."""
+    started = re.findall(r"(?:Started server process \[|is running \(process )(\d+)", "\n".join(parent.complaints))
+    return [pid for pid in map(int, started) if is_running(pid)]
+
+
+@contextmanager
+def running(directory: Path) -> Iterator[Site]:
+    """Start the commands of the example's README."""
+    tasks_command = [sys.executable, "-m", "kafkalite", "tasks", "run", "chat:tasks", "--workers=2", "--concurrency=50"]
+    web_command = [sys.executable, "-m", "uvicorn", "main:web", "--workers=2", "--timeout-worker-healthcheck=60"]
+    with socket.socket() as reserved:  # until uvicorn listens, no other test gets this port
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        port = reserved.getsockname()[1]
+        with (
+            Child(tasks_command, cwd=directory) as tasks,
+            Child([*web_command, f"--port={port}"], cwd=directory) as web,
+        ):
+            until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers")
+            until(lambda: reachable(port), "the port")
+            try:
+                yield Site(f"http://127.0.0.1:{port}", web, tasks)
+            finally:
+                print(*web.complaints[-30:], *tasks.complaints[-30:], sep=os.linesep, file=sys.stderr)
+
+
+def reachable(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def open_pages(count: int) -> Iterator[list[Any]]:
+    """Open empty pages in Chromium."""
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as playwright, ExitStack() as stack:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        stack.callback(browser.close)
+        users = [browser.new_context(viewport={"width": 400, "height": 300}) for _ in range(0, count, PAGES_PER_USER)]
+        for user in users:
+            user.set_default_timeout(300_000)
+            user.add_init_script(HIDE_ANSWER)
+        yield [users[number // PAGES_PER_USER].new_page() for number in range(count)]
+
+
+def ask(page: Any, url: str, prompt: str) -> None:
+    page.goto(url)
+    page.get_by_label("Prompt").fill(prompt)
+    page.get_by_label("Prompt").press("Enter")
+    page.get_by_label("Prompt").blur()  # a blinking caret is drawn too
+    page.get_by_text("writing").wait_for(state="attached")
+
+
+def ending(page: Any) -> str:
+    """Wait for the end of a page's stream, and return its reason."""
+    ended = "() => document.querySelector('#state').textContent.match(/done|failed|stopped/)?.[0]"
+    return str(page.wait_for_function(ended, polling=500).json_value())
