@@ -127,9 +127,10 @@ class GroupPartition(NamedTuple):
         owner: The id of the assigned member. `None` if there is none, and always in a share group.
         committed: The next offset to read, or `None` if none was committed. In a share group, the start offset: all
             earlier records are finished.
-        end: The end offset that readers see.
-        lag: The number of offsets from `committed` to `end`: 0 if no record remains, and `None` without a committed
-            offset. In a share group, the number of unfinished records.
+        end: The high watermark.
+        lag: The number of offsets from `committed` to `end`, including any that retention has deleted. `None` without
+            a committed offset. Except on Apache Kafka, 0 if only transaction markers, aborted records or gaps are
+            left. In a share group, the number of unfinished records.
         in_flight: In a share group, the number of records that members have acquired. Otherwise `None`.
         start: The log start offset.
         metadata: The string that was committed with the offset.

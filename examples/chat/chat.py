@@ -71,7 +71,8 @@ async def follow(
     chat_id: str, latest: Latest, last_event_id: Annotated[int, Header()] = -1
 ) -> AsyncIterator[ServerSentEvent]:
     streams = await open_streams()
-    resumes = (await streams.beginning_offsets())[0] <= last_event_id <= latest.offset
+    last_id = latest.offset - (latest.value.type == "end")  # the end marker has no ID
+    resumes = (await streams.beginning_offsets())[0] <= last_event_id <= last_id
     if not resumes:  # "…" stays if the stream's beginning has expired
         yield ServerSentEvent(data=Event("reset", "…"), id="-1", retry=500)
     records = streams.read(key=latest.key, start=last_event_id + 1 if resumes else "earliest", until=None, timeout=2)

@@ -611,7 +611,7 @@ class ConsumerGroup(Generic[K, V]):
             self._checked_member().paused.difference_update([self._key_of(one) for one in partitions])
 
     def lag(self) -> dict[TopicPartition, int]:
-        """Measure this member's lag.
+        """Measure the lag from this member's positions. `Admin.groups` measures it from the committed offsets.
 
         Returns:
             The number of offsets left to read in each assigned partition.

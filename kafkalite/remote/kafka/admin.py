@@ -308,7 +308,7 @@ def _partitions(
     except UnknownTopicError:
         return []
     found = []
-    for number, (start, end) in topics.stable_bounds(topic, range(topic.partition_count)).items():
+    for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
         at, metadata = offsets.get((name, number), (None, ""))
         lag = None if at is None else max(0, end - at)
         found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))

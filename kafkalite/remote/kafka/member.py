@@ -544,8 +544,8 @@ class KafkaMember:
         return self._catalog.stable_bounds(self._topics[partition[0]], [partition[1]])[partition[1]]
 
     def lag(self, partition: PartitionKey, position: int) -> int:
-        """Return the number of offsets after this position."""
-        return max(0, self.bounds(partition)[1] - position)
+        """Return the number of offsets from this position to the high watermark."""
+        return max(0, self._catalog.bounds(self._topics[partition[0]], [partition[1]])[partition[1]][1] - position)
 
     # Offsets
 

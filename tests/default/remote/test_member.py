@@ -5,6 +5,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+from confluent_kafka import Producer
 
 import kafkalite
 from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
@@ -178,3 +179,16 @@ def test_an_interrupt_inside_the_admin_client_stays_an_interrupt(
 def test_a_key_that_no_request_can_hold_is_refused(cluster: kafkalite.Store) -> None:
     with pytest.raises(RecordTooLargeError):
         cluster.topic("t", key_index=True).get(bytes(17 * 2**20))
+
+
+def test_a_member_and_its_group_agree_on_the_lag_before_an_open_transaction(cluster: kafkalite.Store) -> None:
+    topic, bootstrap = cluster.topic("t"), cluster.location.removeprefix("kafka://")
+    topic.append(b"read")
+    with Producer({"bootstrap.servers": bootstrap, "transactional.id": "open"}) as producer:
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        producer.produce("t", b"pending")
+        producer.flush(60)
+        with cluster.consumer_group("g", topic) as group:
+            assert len(list(group.records(until="end"))) == 1
+            assert sum(group.lag().values()) == cluster.admin.groups("g")[0].lag == 1

@@ -93,7 +93,8 @@ def test_a_stream_resumes_after_each_event_of_two_attempts(client: httpx2.Client
     for count in range(1, len(events)):
         assert shown(events[:count] + follow(client, chat_id, events[count - 1][2])) == "abc (done)"
     assert follow(client, chat_id, events[-1][2]) == events[-1:]
-    assert shown(events[:-1] + follow(client, chat_id, str(1 << 70))) == "abc (done)"
+    for never_sent in int(events[-1][2]) + 1, 1 << 70:
+        assert shown(events[:-1] + follow(client, chat_id, str(never_sent))) == "abc (done)"
 
 
 def test_only_the_owner_reads_or_stops_a_stream(client: httpx2.Client) -> None:
