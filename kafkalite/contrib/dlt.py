@@ -46,6 +46,7 @@ __all__ = ["destination", "source"]
 BATCH_ROWS: Final = 2000
 BATCH_BYTES: Final = MIB
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
+LOAD_ID: Final = r"(\d{10}\.\d+)"
 DISCARD: Final = "call pipeline.drop() to discard dlt's local folder, and run the pipeline again"
 
 
@@ -73,7 +74,6 @@ def source(
     """
 
     def rows() -> Iterator[Any]:
-        hints = _prepare_table(delete_incomplete)
         raw = store.topic(topic, create=False)
         typed = store.topic(topic, key=key, value=optional(value), create=False)
         state = dlt.current.resource_state()
@@ -82,24 +82,38 @@ def source(
         ends, starts = raw.end_offsets(), raw.beginning_offsets()
         positions = state.setdefault("partitions", {str(one): {"next": start} for one, start in starts.items()})
         _check_history(raw, positions)
-        for partition, end in ends.items():
+        for partition, start in starts.items():
             position = positions.setdefault(str(partition), {"next": 0})
-            start = max(position["next"], starts[partition])
             if start > position["next"] and not skip_removed:
                 raise OffsetOutOfRangeError(
                     f"offsets {position['next']} to {start - 1} of partition {partition} of topic {topic!r} were "
                     "removed before they were loaded: raise its retention, and pass skip_removed=True for one run"
                 )
+        hints = _prepare_table(delete_incomplete)  # only now: the files that it deletes may have removed records
+        for partition, end in ends.items():
+            position = positions[str(partition)]
+            start = max(position["next"], starts[partition])
             records = islice(typed.read(partition, start=start, until=max(start, end)), max_records)
             count, last = 0, start - 1
             while batch := list(islice(records, BATCH_ROWS)):
                 count, last = count + len(batch), batch[-1].offset
-                yield dlt.mark.with_hints([*map(_row, batch)], hints)
+                yield dlt.mark.with_hints(_rows(batch), hints)
             if count:
                 position |= {"last": last, "digest": _digest(raw, partition, last)}
+                if isinstance(table := dlt.current.resource().table_name, str):
+                    _last_loads()[_naming().normalize_tables_path(table)] = dlt.current.load_package_state()["load_id"]
             position["next"] = last + 1 if count == max_records else max(start, end)
 
     return dlt.resource(rows, name=topic, section="kafkalite", max_table_nesting=0)
+
+
+def _naming() -> Any:
+    return dlt.current.source_schema().naming
+
+
+def _last_loads() -> Any:
+    """Return the part of dlt's state that has the id of each table's last load."""
+    return dlt.current.source_state().setdefault("kafkalite_loads", {})
 
 
 def _prepare_table(delete_incomplete: bool) -> Any:
@@ -127,12 +141,12 @@ def _check_files(pipeline: dlt.Pipeline, table: Any, delete: bool) -> None:
     known = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
     if stored and not known and stored.version_hash != _extracted_hash(pipeline.state):
         raise UsageError(f"the local state of pipeline {pipeline.pipeline_name!r} is not the stored one: {DISCARD}")
-    load_ids = re.compile(r"\d{10}\.\d+").findall
-    known += load_ids(" ".join(files.list_table_files(files.schema.loads_table_name)))
-    last = stored.as_doc()["_dlt_load_id"] if stored else ""
-    for path in files.list_table_files(files.schema.naming.normalize_tables_path(table)):
-        found = load_ids(path.removeprefix(files.dataset_path))
-        if found and found[0] > last and found[0] not in known:
+    known += re.findall(LOAD_ID, " ".join(files.list_table_files(files.schema.loads_table_name)))
+    parts = {"load_id": LOAD_ID, "file_id": "[0-9a-f]+"}
+    layout = re.sub(r"\\{(\w+)\\}", lambda found: parts.get(found[1], ".+"), re.escape(files.config.layout))
+    for path in files.list_table_files(table := _naming().normalize_tables_path(table)):
+        found = re.search(layout, path.replace("\\", "/"))  # other files are not dlt's
+        if found and found[1] > _last_loads().get(table, "") and found[1] not in known:
             if not delete:
                 raise UsageError(
                     f"{path} is from a load that has not completed, and its rows would be loaded twice: if no other "
@@ -167,6 +181,23 @@ def _replaced(topic: Topic[Any, Any], reason: str) -> UsageError:
     return UsageError(f"topic {topic.name!r} was replaced since the last load ({reason}): load it into a new dataset")
 
 
+def _rows(records: list[Record[Any, Any]]) -> list[dict[str, Any]]:
+    rows, column_of = [*map(_row, records)], _naming().normalize_identifier
+    for names, record in dict(zip(map(tuple, rows), records, strict=True)).items():
+        fields: dict[str, str] = {}
+        for name in filter(str.strip, map(str, names)):
+            if (other := fields.setdefault(column_of(name), name)) != name:
+                raise UsageError(
+                    f"{_location(record)} has the fields {other!r} and {name!r}, which dlt would store in one column: "
+                    "load it into a new dataset with SCHEMA__NAMING=direct, or pass value=str"
+                )
+    return rows
+
+
+def _location(record: Record[Any, Any]) -> str:
+    return f"offset {record.offset} of partition {record.partition} of topic {record.topic!r}"
+
+
 def _row(record: Record[Any, Any]) -> dict[str, Any]:
     value = _plain(record.value)
     fields = value if isinstance(value, dict) else {"_is_tombstone": True} if value is None else {"_value": value}
@@ -177,10 +208,7 @@ def _row(record: Record[Any, Any]) -> dict[str, Any]:
     if isinstance(value, dict) and not isinstance(record.value, dict):
         row["_type"] = type(record.value).__name__
     if reserved := sorted(row.keys() & fields.keys()):
-        raise UsageError(
-            f"offset {record.offset} of partition {record.partition} of topic {record.topic!r} has the reserved "
-            f"fields {reserved}: pass value=str, or a class without them"
-        )
+        raise UsageError(f"{_location(record)} has the reserved fields {reserved}: pass value=str, or another class")
     return fields | row
 
 
@@ -324,8 +352,12 @@ class _Job(client.RunnableLoadJob):
         columns = self._schema.get_table_columns(self.load_table_name, include_incomplete=True)
         key_names = sorted(name for name, column in columns.items() if column.get("primary_key"))
         has_nested_tables = any(table.get("parent") for table in self._schema.tables.values())
+        variants = [name for name, column in columns.items() if column.get("variant")]
         for line in lines:
             row = dict.fromkeys(columns) | json.loadb(line)  # dlt omits nulls
+            for name in variants:  # dlt moves a value of another type to a column of its own, which JSON does not need
+                if (value := row.pop(name)) is not None:
+                    row[name.rpartition(self._schema.naming.PATH_SEPARATOR)[0]] = value
             key = row[key_names[0]] if len(key_names) == 1 else [row[name] for name in key_names]
             row.pop("_dlt_load_id", None)
             if not has_nested_tables:

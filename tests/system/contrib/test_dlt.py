@@ -379,12 +379,57 @@ def test_the_files_of_a_lost_load_are_not_duplicated(store: Store) -> None:
     topic = store.topic("shop.Sales", value=JSON)
     for n, step in enumerate(["_store_current_state", "_store_load", "_store_current_state"]):
         topic.append(n)
-        with patch.object(module.FilesystemClient, step, crash), pytest.raises(PipelineStepFailed, match="crash"):
-            export(source(store, topic.name))
+        lose_load(store, topic.name, step)
         if step == "_store_current_state":
             with pytest.raises(PipelineStepFailed, match="would be loaded twice"):
                 export(source(store, topic.name))
         assert export(source(store, topic.name, delete_incomplete=True)) == [*range(n + 1)]
+
+
+def lose_load(store: Store, topic: str, step: str = "_store_current_state") -> None:
+    with patch.object(module.FilesystemClient, step, crash), pytest.raises(PipelineStepFailed, match="crash"):
+        export(source(store, topic))
+
+
+@pytest.mark.parametrize("step", ["_store_current_state", pytest.param("_store_load", marks=pytest.mark.full)])
+@pytest.mark.parametrize("table", ["u", pytest.param("t", marks=pytest.mark.full)])
+def test_a_later_load_of_another_topic_does_not_hide_a_lost_one(store: Store, step: str, table: str) -> None:
+    for name in "tu":
+        store.topic(name, value=JSON).append(name)
+    lose_load(store, "t", step)
+    export(source(store, "u", delete_incomplete=True).apply_hints(table_name=table))
+    assert sorted(export(source(store, "t", delete_incomplete=True))) == ["t", "u"]
+
+
+def test_neither_a_foreign_file_nor_a_last_copy_is_deleted(store: Store) -> None:
+    topic = store.topic("t", value=JSON)
+    topic.append(0)
+    export(source(store, "t"))
+    (path,) = Path("lake/shop/t").iterdir()
+    path.rename(path.with_name("compacted-9999999999.123456.parquet"))
+    assert export(source(store, "t", delete_incomplete=True)) == [0]
+    topic.append(1)
+    lose_load(store, "t")
+    topic.delete_records({0: 2})
+    with pytest.raises(PipelineStepFailed, match="removed before they were loaded"):
+        export(source(store, "t", delete_incomplete=True))
+    assert len(list(path.parent.iterdir())) == 2
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("names", [("userId", "user_id"), ("名前", "住所")])
+def test_two_fields_never_share_a_column(store: Store, names: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    store.topic("t", value=JSON).append(dict(zip(names, (1, 2), strict=True)))
+    with pytest.raises(PipelineStepFailed, match="SCHEMA__NAMING=direct"):
+        export(source(store, "t"))
+    monkeypatch.setenv("SCHEMA__NAMING", "direct")
+    assert export(source(store, "t"), ", ".join(names)) == [(1, 2)]
+
+
+def test_a_value_of_another_type_keeps_its_field(store: Store) -> None:
+    rows = [{"price": 10}, {"price": 9.99}, {"price": "free"}, {"price": None}]
+    into(store).run(rows, table_name="t")
+    assert values(store, "t") == rows
 
 
 @pytest.mark.full
@@ -410,7 +455,8 @@ def test_the_rows_of_a_lost_load_are_merged_in_a_database(store: Store, tmp_path
 
 
 @pytest.mark.full
-def test_the_guide_follows_a_log_file() -> None:
+@pytest.mark.parametrize("rotated", ["app.log.1", "app.log-20261231"])
+def test_the_guide_follows_a_log_file(rotated: str) -> None:
     Path("follow.py").write_text(GUIDE.read_text().split('title="follow.py"')[1].split("```")[0])
     log = Path("app.log")
 
@@ -422,7 +468,8 @@ def test_the_guide_follows_a_log_file() -> None:
 
     assert follow(b"a\nb") == "a"
     log.write_bytes(b"a\nbb\nc\n")
-    log.rename("app.log.1")
+    log.rename(rotated)
+    Path("app.log.2.gz").write_bytes(b"compressed\n")
     assert follow(b"d\n") == "a bb c d"
     assert follow(b"e\n\xff\n") == r"a bb c d e \xff"  # truncated, and longer than before
     with pytest.raises(PipelineStepFailed, match="was rewritten"):
