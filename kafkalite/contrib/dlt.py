@@ -121,6 +121,9 @@ def _prepare_table(delete_incomplete: bool) -> Any:
     pipeline, resource = dlt.current.pipeline(), dlt.current.resource()
     if resource.limit:
         raise UnsupportedError("add_limit can drop records that count as extracted: pass max_records to the source")
+    loaded = () if isinstance(pipeline.destination, destination) else dlt.current.source().selected_resources.values()
+    if names := [one.name for one in loaded if one.is_transformer and one.write_disposition == "append"]:
+        raise UnsupportedError(f"a crash would repeat the rows of the transformers {names}: use add_map, or merge them")
     if not pipeline.destination or resource.write_disposition != "append":
         return dlt.mark.make_hints()
     target = pipeline.destination.client_class
@@ -128,6 +131,8 @@ def _prepare_table(delete_incomplete: bool) -> Any:
         with suppress(DestinationUndefinedEntity):  # nothing was loaded yet
             _check_files(pipeline, resource.table_name, delete_incomplete)
     elif pipeline.destination.capabilities().supported_merge_strategies:
+        if "YieldMapItem" in repr(resource):  # the only public list of its steps
+            raise UnsupportedError("rows from add_yield_map share an offset: set 'merge' and a primary key of your own")
         return dlt.mark.make_hints(write_disposition="merge", primary_key=["_topic", "_partition", "_offset"])
     return dlt.mark.make_hints()
 

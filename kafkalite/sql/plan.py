@@ -258,7 +258,7 @@ class Plan:
         elif source["type"] != "JOIN":
             yield f"{self._text(source)} in place of a topic", f"{CHAIN}; for a list, use SELECT unnest(…)"
         elif source["ref_type"] != "REGULAR" or source["join_type"] not in ("INNER", "LEFT"):
-            yield self._text(source), "use JOIN … ON or LEFT JOIN … ON"
+            yield self._text(source), f"use JOIN … ON or LEFT JOIN … ON, or {OTHER_SYSTEMS}"
         elif source["right"]["type"] == "JOIN":
             yield "a join in parentheses", "join one table after the other"
         else:

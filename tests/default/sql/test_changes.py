@@ -219,6 +219,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT n FROM orders ORDER BY n", "ORDER BY"),
         ("SELECT DISTINCT n FROM orders", "DISTINCT"),
         ("SELECT n FROM orders LIMIT 3", "LIMIT"),
+        ("SELECT a.n FROM orders a ASOF JOIN orders b ON a.n >= b.n", "docs/how-to/stream-processing"),
         ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "docs/how-to/stream-processing"),
         (
             "SELECT a.n FROM orders a JOIN stock b ON a.n = b.n JOIN orders c ON a.n = c.n",

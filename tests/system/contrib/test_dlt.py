@@ -426,6 +426,30 @@ def test_two_fields_never_share_a_column(store: Store, names: tuple[str, str], m
     assert export(source(store, "t"), ", ".join(names)) == [(1, 2)]
 
 
+def test_a_transformer_appends_only_to_topics(store: Store) -> None:
+    @dlt.transformer
+    def doubled(rows: Any) -> Any:
+        yield [{"n": 2 * row["_value"]} for row in rows]
+
+    store.topic("t", value=JSON).append(1)
+    with pytest.raises(PipelineStepFailed, match="use add_map"):
+        export(source(store, "t") | doubled)
+    into(store).run(source(store, "t") | doubled)
+    assert stored(store, "doubled") == [2]
+
+
+@pytest.mark.full
+def test_the_rows_of_one_record_are_not_merged_into_one(store: Store, tmp_path: Path) -> None:
+    store.topic("t", value=JSON).append([1, 2])
+    pipeline = dlt.pipeline("export", str(tmp_path), destination=dlt.destinations.duckdb(str(tmp_path / "d.duckdb")))
+    items = source(store, "t").add_yield_map(lambda row: (row | {"n": n} for n in row["_value"]))
+    with pytest.raises(PipelineStepFailed, match="a primary key of your own"):
+        pipeline.run(items)
+    pipeline.run(items.apply_hints(write_disposition="merge", primary_key=["_offset", "n"]))
+    with pipeline.sql_client() as client:
+        assert client.execute_sql("SELECT n FROM t ORDER BY n") == [(1,), (2,)]
+
+
 def test_a_value_of_another_type_keeps_its_field(store: Store) -> None:
     rows = [{"price": 10}, {"price": 9.99}, {"price": "free"}, {"price": None}]
     into(store).run(rows, table_name="t")
