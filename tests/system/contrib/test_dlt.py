@@ -27,6 +27,7 @@ from tests.kit.stalls import stalled_flushes
 pytest.importorskip("dlt")
 
 import dlt
+from dlt.common.storages import PackageStorage
 from dlt.pipeline.exceptions import PipelineStepFailed
 
 from kafkalite.contrib import dlt as module
@@ -71,7 +72,11 @@ def stored(store: Store, topic: str = "numbers") -> list[int]:
 
 @contextmanager
 def at_commit(number: int, action: Callable[[kafkalite.Transaction], object]) -> Iterator[list[bool]]:
-    """Act just before that transaction of the destination commits. The list is empty if there were fewer."""
+    """Act just before that transaction of the destination commits. The list is empty if there were fewer.
+
+    dlt runs its jobs in the order of the directory. They are sorted here, so that a number always means the same step.
+    """
+    jobs = PackageStorage.list_new_jobs
     update, counter, reached = module._Loads.update, itertools.count(), []
 
     @contextmanager
@@ -82,7 +87,10 @@ def at_commit(number: int, action: Callable[[kafkalite.Transaction], object]) ->
                 reached.append(True)
                 action(tx)
 
-    with patch.object(module._Loads, "update", intercepted):
+    with (
+        patch.object(module._Loads, "update", intercepted),
+        patch.object(PackageStorage, "list_new_jobs", lambda *arguments: sorted(jobs(*arguments))),
+    ):
         yield reached
 
 
