@@ -30,8 +30,8 @@ from kafkalite.protocol.apis.fetch import FETCH
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from tests.benchmarks import report
 from tests.default.server.kit import BY_NAME, fetch_request
-from tests.kit import crowded
-from tests.kit.crowded import PATIENCE, Operation, unique
+from tests.kit import large_store
+from tests.kit.large_store import PATIENCE, Operation, unique
 from tests.kit.wire_client import WireClient
 
 MARK: Final = "<!-- growth: `python -m tests.benchmarks.growth --markdown` writes what follows -->"
@@ -70,7 +70,7 @@ def _deliver(store: Store) -> Callable[[], object]:
     return lambda: (topic.append(b"soon", delay=0.002), next(records))
 
 
-OPERATIONS: Final[Mapping[str, Operation]] = crowded.OPERATIONS | {
+OPERATIONS: Final[Mapping[str, Operation]] = large_store.OPERATIONS | {
     "regular cleaning": _clean,
     "fill a new segment": _fill_segment,
     "partition statistics after retention": _scrape,
@@ -149,24 +149,24 @@ BACKGROUND: Final = "regular cleaning", "fill a new segment"
 # fmt: off
 SECTIONS: Final = (
     Section("batches", 3000, _filled(
-        crowded.add_batches, "append", "look up a key", "offsets for a time", "tail",
+        large_store.add_batches, "append", "look up a key", "offsets for a time", "tail",
         "partition statistics after retention", *BACKGROUND,
     )),
-    Section("keys", 5000, _filled(crowded.add_keys, "append", "look up a key", "transaction", "regular cleaning")),
+    Section("keys", 5000, _filled(large_store.add_keys, "append", "look up a key", "transaction", "regular cleaning")),
     Section("topics", 1000, _filled(
-        crowded.add_topics, "append", "create a topic", f"create a topic{REMOTE}", "delete a topic",
+        large_store.add_topics, "append", "create a topic", f"create a topic{REMOTE}", "delete a topic",
         "join a consumer group", "store statistics", "SQL query", *BACKGROUND,
     )),
     Section("groups", 100, _filled(
-        crowded.add_groups, "join a consumer group", "join a share group", "describe a group",
+        large_store.add_groups, "join a consumer group", "join a share group", "describe a group",
         f"alter offsets{REMOTE}", "delete a topic", "regular cleaning",
     )),
     Section("transactional ids", 200, _filled(
-        crowded.add_transactional_ids, "claim a transactional id", "end offsets", f"end offsets{REMOTE}",
+        large_store.add_transactional_ids, "claim a transactional id", "end offsets", f"end offsets{REMOTE}",
         "regular cleaning",
     )),
     Section("scheduled records", 1000, _filled(
-        crowded.add_scheduled_records, "schedule a record", "schedule and deliver a record", "count scheduled records",
+        large_store.add_scheduled_records, "schedule a record", "schedule and deliver a record", "count scheduled records",
         "regular cleaning",
     )),
     Section("partitions of a consumer", 10, _partitions),
@@ -222,7 +222,7 @@ def measure(sections: Sequence[Section], directory: str | None, *, is_quick: boo
             tempfile.TemporaryDirectory(prefix="kafkalite-growth-", dir=directory) as temporary,
             kafkalite.connect(Path(temporary, "store"), durability="none", segment_bytes=SEGMENT_BYTES) as store,
         ):
-            crowded.prepare(store)
+            large_store.prepare(store)
             for before, size in zip([0, *sizes], sizes, strict=False):
                 for name, seconds in run(store, before, size, cost):
                     outcome.rows.setdefault((title, name), []).append(max(seconds * 1e6, 0.1))

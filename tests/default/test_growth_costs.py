@@ -15,9 +15,9 @@ from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, Metadata
 from kafkalite.server.apis import ENDPOINTS
 from tests.conftest import OpenStore
 from tests.default.server.security.test_permissions import request_of
-from tests.kit import crowded
+from tests.kit import large_store
 from tests.kit.cost import Cost, Measure, assert_flat, metered
-from tests.kit.crowded import FILLERS, OPERATIONS, Operation
+from tests.kit.large_store import FILLERS, OPERATIONS, Operation
 from tests.kit.table import check_each
 from tests.kit.wire_client import WireClient
 
@@ -41,7 +41,7 @@ def assert_all_flat(measure: Measure, store: Store, user: Store, operations: Map
             costs.append(cost(name))
         assert_flat(small[name], min(costs, key=lambda one: one.lines), slack=SLACK)
 
-    crowded.prepare(store)
+    large_store.prepare(store)
     for fill in FILLERS.values():
         fill(store, 4)
     # The median, because a first call may take another path, and a client may need one fetch less than usual.
@@ -76,7 +76,7 @@ def test_kafka_apis(open_store: OpenStore) -> None:
         store.topic("t")
         store.delete_topic("t")
         store.topic("t").append(b"value")
-        store.topic(crowded.unique("unrelated"))  # so that no cache of the catalog is current
+        store.topic(large_store.unique("unrelated"))  # so that no cache of the catalog is current
         api = APIS[key]
         if api is METADATA:  # by default it lists all topics
             return partial(client.call, api, MetadataRequest(topics=[MetadataRequestTopic(name="t")]))

@@ -29,9 +29,9 @@ from kafkalite.storage import engine, stats
 from kafkalite.storage.delay_timer import MAX_SECONDS
 from kafkalite.storage.stats import PartitionWatch
 from tests.conftest import OpenStore
-from tests.kit import crowded
+from tests.kit import large_store
 from tests.kit.cost import assert_flat, cost_of
-from tests.kit.crowded import A_YEAR, unique
+from tests.kit.large_store import A_YEAR, unique
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 
@@ -41,7 +41,7 @@ MORE: Final = 60
 @pytest.fixture
 def store(open_store: OpenStore) -> Store:
     found: Store = open_store(":memory:", durability="none")
-    crowded.prepare(found)
+    large_store.prepare(found)
     return found
 
 
@@ -67,7 +67,7 @@ def test_a_member_examines_only_new_topics(store: Store, subscription: Any) -> N
             store.topic(unique("unrelated"))
             assert group.poll(timeout=0.06) == []
 
-        assert_unaffected(notice, partial(crowded.add_topics, store, MORE))
+        assert_unaffected(notice, partial(large_store.add_topics, store, MORE))
 
 
 def test_a_pattern_follows_topics_that_are_deleted_and_created_again(store: Store) -> None:
@@ -153,14 +153,14 @@ def test_unused_topics_and_claims_are_forgotten(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(backend, "MAX_UNUSED_CLAIMS", 2)
     before = instances(TopicState), instances(TransactionalIdClaim)
     with kafkalite.connect(tmp_path / "store", durability="none") as store, store.producer() as producer:
-        crowded.prepare(store)
+        large_store.prepare(store)
         names = [store.topic(unique("account")).name for _ in range(30)]
         for value in (b"first", b"second"):
             for name in names:
                 producer.send(name, value)
         producer.flush()
         assert {tuple(one.value for one in store.read([name])) for name in names} == {(b"first", b"second")}
-        crowded.add_transactional_ids(store, 10)
+        large_store.add_transactional_ids(store, 10)
         assert instances(TopicState) - before[0] < 12
         assert instances(TransactionalIdClaim) - before[1] <= 2
 

@@ -5,7 +5,7 @@
     derive(path)         what a rebuild would take from the journal, by log, without building the index: the same
                          code in a tenth of the time
     Image                all files of a store, put back in place between one damage and the next
-    forked(work)         a call in a forked child, for damage that may kill the process; `Apart` for many of them
+    forked(work)         a call in a forked child, for damage that may kill the process; `ForkedChild` for many of them
 
 `Truth` is kept outside the store: what was acknowledged, commit by commit, and where each commit ends.
 """
@@ -200,4 +200,4 @@ def journal_files(path: Path) -> list[Path]:
     return [path] if path.is_file() else [path / "superblock", *sorted(path.glob("*.segment"))]
 
 
-# Apart
+# ForkedChild

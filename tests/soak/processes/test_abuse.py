@@ -20,12 +20,12 @@ from tests.kit.procs import AckFile
 from tests.system.processes import abuse, history
 from tests.system.processes.conftest import Fork
 
-LONGEST_CALL_S: Final = 10.0
+MAX_CALL_S: Final = 10.0
 PROOF_EVERY_S: Final = 60.0
 PROOF_PATIENCE_S: Final = 600.0
 VETERANS: Final = (0, 8)
 """Places of workers that are never killed: what their memory does over time shows leaks."""
-MOST_GROWTH_BYTES: Final = 48 << 20
+MAX_GROWTH_BYTES: Final = 48 << 20
 ACTIONS: Final = {signal.SIGKILL: 3, signal.SIGSTOP: 1, signal.SIGTERM: 3, signal.SIGINT: 6, signal.SIGUSR2: 6}
 
 
@@ -86,7 +86,7 @@ class Arena:
             took = now - began - sum(stop.ended - max(stop.began, began) for stop in self._stops if stop.ended > began)
             if began:
                 self.longest = max(self.longest, took)
-            if began and took > LONGEST_CALL_S:
+            if began and took > MAX_CALL_S:
                 where = f"{abuse.ROLES[place].__name__} hangs for {took:.1f} s{worker.where()}"
                 (self.notes / f"raw-hang-{worker.pid}").write_text(where)
                 worker.close()
@@ -182,4 +182,4 @@ def test_random_abuse_loses_nothing_repeats_nothing_and_hangs_nowhere(scratch: P
     for arena in arenas:
         arena.end()
     for before, after in zip(memory[len(memory) // 2], memory[-1], strict=True) if memory else ():
-        assert after < before + MOST_GROWTH_BYTES, f"a worker's memory grew from {before} to {after} bytes"
+        assert after < before + MAX_GROWTH_BYTES, f"a worker's memory grew from {before} to {after} bytes"

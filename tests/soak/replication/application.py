@@ -15,7 +15,7 @@ from typing import Any
 
 import kafkalite
 from kafkalite.tasks import TaskContext, Tasks
-from tests.kit.remains import remains_in
+from tests.kit.disk_search import remains_in
 from tests.soak.replication.history import Event, History, Lookup, check_purges
 from tests.soak.replication.hosts import KAFKALITE, LOGIN, MAX_OUTAGE_S, URL, Hosts
 from tests.soak.replication.network import NAMES

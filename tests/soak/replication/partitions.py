@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import kafkalite
-from tests.kit.remains import remains
+from tests.kit.disk_search import remains
 from tests.soak.replication import network
 from tests.soak.replication.application import KEPT, PERSONAL, Application, create_topics, event_of, events_of
 from tests.soak.replication.history import check_events, check_purges, check_steps, longest_pause

@@ -19,7 +19,7 @@ from tests.kit.wire_client import WireClient
 IDLE = 1000
 BUSY = 100
 SAMPLES = 12
-MOST_GROWTH_MB = 4
+MAX_GROWTH_MB = 4
 
 
 class _Busy:
@@ -72,6 +72,6 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
     print(f"{sum(answers)} answers, {min(answers)} to {max(answers)} for each client; MB: {memory}")
     assert min(answers) > 0.5 * max(answers)
     third = SAMPLES // 3
-    assert statistics.median(memory[-third:]) < statistics.median(memory[:third]) + MOST_GROWTH_MB
+    assert statistics.median(memory[-third:]) < statistics.median(memory[:third]) + MAX_GROWTH_MB
     with kafkalite.connect(path) as store:
         assert store.check().ok

@@ -16,7 +16,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import BYTE_MASK
 from tests.default.storage.kit import extents_of
 from tests.kit import damage, small_store
-from tests.kit.apart import forked
+from tests.kit.forked_child import forked
 from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import python
@@ -30,7 +30,7 @@ from pathlib import Path
 import kafkalite
 from kafkalite.system import disk
 from tests.kit import independent_reader
-from tests.kit.apart import forked
+from tests.kit.forked_child import forked
 
 where, name, durability = sys.argv[1:4]
 path, ballast = f"{where}/disk/{name}", f"{where}/disk/ballast"

@@ -31,7 +31,7 @@ from tests.kit.manual_clock import until
 FAULT_CLASS = "group faults"
 COUNT: Final = 20
 CONFIRMED: Final = 4
-MOST_STEPS: Final = 200
+MAX_STEPS: Final = 200
 
 
 class Crash:
@@ -176,7 +176,7 @@ def test_crash_at_each_step(
     has_witness: bool,
 ) -> None:
     partitions = 2 if act is goes_along else 1
-    for at in range(1, MOST_STEPS):
+    for at in range(1, MAX_STEPS):
         path = tmp_path / f"{at}" / "store"
         path.parent.mkdir()
         with kafkalite.connect(path, durability="none") as store:
@@ -202,7 +202,7 @@ def test_crash_at_each_step(
 
 
 def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Callable[..., Child]) -> None:
-    for at in range(1, MOST_STEPS):
+    for at in range(1, MAX_STEPS):
         path = tmp_path / f"{at}" / "store"
         path.parent.mkdir()
         with kafkalite.connect(path, durability="none") as store:

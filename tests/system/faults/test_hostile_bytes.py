@@ -33,7 +33,7 @@ from kafkalite.storage.index import index
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
-from tests.kit.apart import Apart, forked
+from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS
 
@@ -301,7 +301,7 @@ def test_hostile_files(tmp_path: Path, name: str) -> None:
             return "right" if found == truth.answer else f"wrong: {found}"
 
     cases = itertools.product(small_store.files_of(path), enumerate([*SEEDS, bytes(5000), b"\xff" * 9000]))
-    with Apart(use) as apart:
+    with ForkedChild(use) as apart:
         for file, (number, data) in cases:
             image.restore()
             at = 0 if number % 2 else (8192 + 96 if file == path else 96)

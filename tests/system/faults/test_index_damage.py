@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
-from tests.kit.apart import Apart, forked
+from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, files_of
 
@@ -86,7 +86,7 @@ def harmed(truth: Truth, vault: Path, seed: int, count: int) -> list[str]:
     image = Image(truth.path, vault)
     index = resolve(truth.path).index
     bad = []
-    with Apart(lambda: use(truth)) as apart:
+    with ForkedChild(lambda: use(truth)) as apart:
         for number in range(count):
             image.restore()
             harm = HARMS[number % len(HARMS)]

@@ -21,8 +21,8 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import frame, superblock
 from tests.default.storage.kit import extents_of, frames_of, state_of
 from tests.kit import damage, small_store
-from tests.kit.apart import Apart
 from tests.kit.damage import PAGE, SECTOR, Damage
+from tests.kit.forked_child import ForkedChild
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, LOGS, Image, Truth, derive
 
@@ -193,7 +193,7 @@ def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> Non
     truth = small_store.make(path)
     image = Image(path, tmp_path / "vault")
     file = path if path.is_file() else path / "superblock"
-    with Apart(lambda: use(truth)) as apart:
+    with ForkedChild(lambda: use(truth)) as apart:
         for number, (name, harm, hit) in enumerate(harms(file, unit, 0)):
             is_one_of_many = unit == SECTOR and number % 17 and name in ("duplicated", "misdirected")
             if min(hit) >= superblock.SIZE or is_one_of_many:

@@ -18,10 +18,10 @@ from kafkalite.system import disk
 from tests.default.storage.cleaner.test_purge import GONE, expected_of, remove_in_every_way, verify_purged
 from tests.default.storage.kit import abandon, copy
 from tests.kit import faults
+from tests.kit.disk_search import remains
 from tests.kit.faults import Crash, Injector, Kind
 from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
-from tests.kit.remains import remains
 from tests.kit.small_store import LAYOUTS
 from tests.system.faults.world import Tasks
 

@@ -38,7 +38,7 @@ from tests.kit.ledger import LEDGER
 FAULT_CLASS: Final = "process crashes"
 pytestmark = pytest.mark.usefixtures("scratch")
 FOR_EVER_MS: Final = 3_600_000
-MOST_STORES: Final = 3
+MAX_STORES: Final = 3
 
 Topic = kafkalite.Topic[bytes, bytes | None]
 Logs = list[list[Row]]
@@ -121,7 +121,7 @@ class FaceMachine(StoreMachine):
         handles += [lambda topic=topic: topic for known, topic in self.kept if known is model]  # type: ignore[misc]
         return data.draw(st.sampled_from(handles))(), partition, model.partitions[partition]
 
-    @precondition(lambda self: self.layout != "memory" and len(self.others) < MOST_STORES)
+    @precondition(lambda self: self.layout != "memory" and len(self.others) < MAX_STORES)
     @rule()
     def open_another(self) -> None:
         self.others.append(kafkalite.connect(self.path))

@@ -16,7 +16,7 @@ from tests.system.faults.operations import CASES, Work
 from tests.system.faults.world import Tasks, World
 
 FAULT_CLASS = "process crashes"
-MOST_STEPS = 2000
+MAX_STEPS = 2000
 
 each_case = pytest.mark.parametrize(
     ("work", "durability"), CASES, ids=[f"{work.name}-{level}" for work, level in CASES]
@@ -27,16 +27,16 @@ each_layout = pytest.mark.parametrize("layout", ["directory", "file"])
 def thinning(whole: int) -> Iterator[int]:
     """1, 2, 3, … up to `whole`, then further and further apart: long runs of one step, as a scan is, are sampled."""
     at = 1
-    while at < MOST_STEPS:
+    while at < MAX_STEPS:
         yield at
         at += 1 + at // whole
-    raise AssertionError(f"it did not run through in {MOST_STEPS} steps")
+    raise AssertionError(f"it did not run through in {MAX_STEPS} steps")
 
 
 def sweep(world: World, work: Work, kind: Kind, name: str) -> int:
     """Crash at step 1, 2, … until the work runs through; how many crashes there were."""
     count = 0
-    for at in thinning(MOST_STEPS):
+    for at in thinning(MAX_STEPS):
         work.prepare(world)
         with Injector(kind, at) as fault:
             try:

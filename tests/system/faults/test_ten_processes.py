@@ -30,7 +30,7 @@ from tests.system.faults.client import TOPICS, Client, Forgetful, Halving, Impat
 FAULT_CLASS: Final = "concurrency"
 CLIENTS: Final = 10
 TICK_S: Final = 0.02
-LONGEST_STOP_S: Final = 0.4
+MAX_STOP_S: Final = 0.4
 
 
 @dataclass
@@ -129,7 +129,7 @@ class Crowd:
             self.figures.stops += 1
             LEDGER.fault("any", f"{self._seed} {self.figures.stops}", "SIGSTOP")
             child.signal(signal.SIGSTOP)
-            self._stopped[slot] = time.monotonic() + self._random.uniform(0, LONGEST_STOP_S)
+            self._stopped[slot] = time.monotonic() + self._random.uniform(0, MAX_STOP_S)
 
     def _watch(self) -> None:
         operations = sum(self._board[slot] for slot in range(CLIENTS))

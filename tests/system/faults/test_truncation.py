@@ -26,7 +26,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import extents_of, reboot, state_of
 from tests.kit import damage, small_store
-from tests.kit.apart import Apart, forked
+from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, derive, files_of
 
@@ -179,7 +179,7 @@ def test_index_truncated_after_growth(truth: Truth, tmp_path: Path) -> None:
     image = Image(truth.path, tmp_path / "vault")
     index = resolve(truth.path).index
     dead = []
-    with Apart(lambda: use(truth)) as apart:
+    with ForkedChild(lambda: use(truth)) as apart:
         for length in range(0, index.stat().st_size, 2048):
             image.restore()
             damage.cut(index, length)
@@ -198,7 +198,7 @@ def test_an_index_lock_of_any_length(truth: Truth, tmp_path: Path) -> None:
         lock.write_bytes(bytes(65_664))
     image = Image(truth.path, tmp_path / "vault")
     some = (0, 1, 7, 8, 24, 64, 100, 127, 128, 129, 192, 4095, 4096, 4097)
-    with Apart(lambda: use(truth)) as apart:
+    with ForkedChild(lambda: use(truth)) as apart:
         for length in (*some, *range(9_000, 65_664, 14_000), 65_663):
             image.restore()
             damage.cut(lock, length)

@@ -31,8 +31,8 @@ from tests.kit.ledger import LEDGER
 
 PARTITIONS = 3
 SEGMENT_BYTES = 512 * 1024
-MOST_SEGMENTS = 3
-MOST_COMMITS = 60
+MAX_SEGMENTS = 3
+MAX_COMMITS = 60
 """A world that is larger is left for a new one: each fault is followed by a reading of all of it."""
 TOPIC = "t"
 EVENTS = "events"
@@ -246,7 +246,7 @@ class World:
     def renew(self) -> None:
         """Begin another store where this one has become large."""
         tail = engine_of(self.store).index.positions().tail
-        if tail >> NUMBER_SHIFT > MOST_SEGMENTS or len(self.notes.commits) > MOST_COMMITS:
+        if tail >> NUMBER_SHIFT > MAX_SEGMENTS or len(self.notes.commits) > MAX_COMMITS:
             self.end()
             self.begin()
 

@@ -36,7 +36,7 @@ PARTITIONS: Final = 8
 READY, PRODUCED, STOPS = 0, 1, 2
 """Cells of the board; members' own cells come behind."""
 FIRST_MEMBER: Final = 8
-MOST_MEMBERS: Final = 480
+MAX_MEMBERS: Final = 480
 SLACK_US: Final = 2000
 """Between a record's timestamp, in whole ms, and the clock of the notes."""
 

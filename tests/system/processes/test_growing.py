@@ -7,7 +7,7 @@ from typing import Final
 
 from kafkalite.api.store import engine_of
 from tests.conftest import OpenStore
-from tests.kit import elsewhere, procs
+from tests.kit import other_process, procs
 
 GROW: Final = """
 import json, kafkalite, sys
@@ -31,7 +31,7 @@ def test_processes_that_grow_a_topic_at_once_each_add_their_own(tmp_path: Path, 
     store = open_store(tmp_path / "s.klite", durability="none")
     topic = store.topic("t")
     with ExitStack() as stack:
-        target = elsewhere.target(store.path)
+        target = other_process.target(store.path)
         children = [stack.enter_context(procs.python(GROW, target, name)) for name in "abc"]
         for child in children:
             child.wait_for("ready")

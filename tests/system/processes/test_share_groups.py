@@ -29,8 +29,8 @@ from tests.system.processes.test_steps import keep_at_once, last_step, note_besi
 
 TAKEN, ACCEPTED, RELEASED = range(3)
 PARTITIONS: Final = 3
-MOST_DELIVERIES: Final = 4
-MOST_STEPS: Final = 400
+MAX_DELIVERIES: Final = 4
+MAX_STEPS: Final = 400
 
 
 def now_us() -> int:
@@ -51,7 +51,7 @@ def work(path: Path, log: Path, seed: int) -> int:
     notes, pid, handled = AckFile(log), os.getpid(), 0
     with (
         kafkalite.connect(path) as store,
-        store.share_group("g", ["jobs"], max_delivery_count=MOST_DELIVERIES, dead_letter="dead") as group,
+        store.share_group("g", ["jobs"], max_delivery_count=MAX_DELIVERIES, dead_letter="dead") as group,
     ):
         for record in group.records("end"):
             where = (record.partition, record.offset, record.delivery_count)
@@ -83,7 +83,7 @@ def assert_one_at_a_time(log: Path, deaths: dict[int, int]) -> Counter[int]:
         for at, what, pid, count in events:
             if what == TAKEN:
                 deliveries[count] += 1
-                assert count <= MOST_DELIVERIES
+                assert count <= MAX_DELIVERIES
                 assert not holder or deaths.get(holder, at + 1) <= at, f"{place}: {pid} took it, and {holder} has it"
                 holder = pid
             elif holder == pid:
@@ -165,7 +165,7 @@ def work_until_poison(path: Path, log: Path) -> None:
     notes = AckFile(log)
     with (
         kafkalite.connect(path) as store,
-        store.share_group("g", ["jobs"], max_delivery_count=MOST_DELIVERIES, dead_letter="dead") as group,
+        store.share_group("g", ["jobs"], max_delivery_count=MAX_DELIVERIES, dead_letter="dead") as group,
     ):
         for record in group.records("end"):
             notes.append(os.getpid(), TAKEN, record.partition, record.offset, record.delivery_count, now_us())
@@ -179,7 +179,7 @@ def test_poison_record_becomes_a_dead_letter_and_affects_no_others(fork: Fork, s
     kills = 0
     while fork(work_until_poison, path, log).wait() == -signal.SIGKILL:
         kills += 1
-    assert kills == PARTITIONS * MOST_DELIVERIES
+    assert kills == PARTITIONS * MAX_DELIVERIES
     assert sorted(fork(dead_letters, path).result()) == [(partition, 13) for partition in range(PARTITIONS)]
     counts = {place: max(count for *_, count in events) for place, events in read(log).items()}
     assert len(counts) == PARTITIONS * 40
@@ -348,7 +348,7 @@ def verify(path: Path, acks: Path, without_index: bool) -> dict[str, int]:
 @pytest.mark.parametrize("without_index", [False, True], ids=["killed", "power"])
 def test_killed_at_every_step_of_a_members_life(fork: Fork, scratch: Path, without_index: bool) -> None:
     killed: Counter[str] = Counter()
-    for step in range(1, MOST_STEPS):
+    for step in range(1, MAX_STEPS):
         path, acks = scratch / f"{step}", scratch / f"acks-{step}"
         victim: Forked = fork(life, path, acks, step)
         name = last_step(victim, acks)

@@ -32,7 +32,7 @@ APPENDS = 16
 AFTERWARDS = 9
 """Enough for a roll."""
 AT_ONCE = 2
-MOST_STEPS = 2000
+MAX_STEPS = 2000
 
 
 def keep_at_once() -> None:
@@ -104,7 +104,7 @@ def sweep(
     """
     acknowledged = 0
     killed: Counter[str] = Counter()
-    for first in range(1, MOST_STEPS, AT_ONCE):
+    for first in range(1, MAX_STEPS, AT_ONCE):
         places = [
             (step, scratch / f"{step}{suffix}", scratch / f"acks-{step}") for step in range(first, first + AT_ONCE)
         ]
@@ -120,7 +120,7 @@ def sweep(
         if None in names[:AT_ONCE]:
             print(f"faults injected: {killed.total()} ({dict(killed)}), records acknowledged: {acknowledged}, lost: 0")
             return killed
-    raise AssertionError(f"{work.__name__} did not run through in {MOST_STEPS} steps")
+    raise AssertionError(f"{work.__name__} did not run through in {MAX_STEPS} steps")
 
 
 def last_step(victim: Forked, acks: Path) -> str | None:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import kafkalite
 from tests.default.storage.cleaner.test_purge import GONE, WAYS, contents, expected_of, remove_in_every_way
+from tests.kit.disk_search import remains
 from tests.kit.manual_clock import until
-from tests.kit.remains import remains
 from tests.system.replication.kit import Hosts, needs_etcd
 
 pytestmark = needs_etcd

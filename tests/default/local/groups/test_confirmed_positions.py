@@ -15,7 +15,7 @@ from typing import Final
 import pytest
 
 END: Final = 2
-MOST_EPOCHS: Final = 3
+MAX_EPOCHS: Final = 3
 """Nobody joins after so many changes of the group. (It holds with 5 as well, which takes some seconds.)"""
 PARTITIONS: Final = (0, 1)
 Pair = tuple[int, int]
@@ -115,7 +115,7 @@ def steps(world: World, name: int, *, has_rule: bool) -> Iterator[tuple[str, Wor
     """All that may happen next to one member."""
     member = world.members[name]
     if not member.is_there:
-        if world.epoch < MOST_EPOCHS:
+        if world.epoch < MAX_EPOCHS:
             yield "joins", rebalance(world.with_member(name, **joined()))
         return
     if not member.is_alive:

@@ -30,8 +30,8 @@ from tests.conftest import OpenStore
 from tests.default.storage.kit import LOG, abandon, copied, flip, frames_of, patch, reboot, values
 from tests.default.storage.replica.test_follower import Leader, copies
 from tests.kit import independent_reader, v2_batches
+from tests.kit.disk_search import remains
 from tests.kit.manual_clock import ManualClock, until
-from tests.kit.remains import remains
 from tests.kit.small_store import journal_files
 
 __all__ = ["copies"]  # fixtures

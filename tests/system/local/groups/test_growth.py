@@ -11,7 +11,7 @@ from kafkalite.system import wakeup
 from tests.default.local.groups.kit import PATIENCE_S, Store, filled
 from tests.default.local.groups.test_growth import following, store
 from tests.default.local.share_groups.kit import drained
-from tests.kit import elsewhere
+from tests.kit import other_process
 from tests.kit.manual_clock import until
 
 __all__ = ["store"]  # fixtures
@@ -21,7 +21,7 @@ def test_member_reads_partitions_added_by_another_process(store: Store) -> None:
     filled(store, 1)
     with following(store.consumer_group("g", ["t"])) as found:
         assert found.get(timeout=PATIENCE_S).partition == 0
-        elsewhere.grow(store, "t", 4, "theirs")
+        other_process.grow(store, "t", 4, "theirs")
         record = found.get(timeout=PATIENCE_S)
         assert (record.partition, record.offset, record.value) == (3, 0, b"theirs")
 
@@ -30,9 +30,9 @@ def test_transaction_sees_partitions_added_by_another_process(store: Store) -> N
     topic = store.topic("t")
     with store.transaction() as tx:
         tx.send(topic, b"a")
-        elsewhere.grow(store, "t", 3)
+        other_process.grow(store, "t", 3)
         tx.send(topic, b"b", partition=2)
-        elsewhere.grow(store, "t", 4)
+        other_process.grow(store, "t", 4)
         tx.send_many(topic, [b"c"], partition=3)
     assert [record.value for record in topic.read()] == [b"a", b"b", b"c"]
 
@@ -50,7 +50,7 @@ def test_waiting_share_group_reads_new_partitions(store: Store, monkeypatch: pyt
         thread = threading.Thread(target=read)
         thread.start()
         until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
-        elsewhere.grow(store, "t", 3, "theirs")
+        other_process.grow(store, "t", 3, "theirs")
         assert found.get(timeout=PATIENCE_S) == (2, b"theirs")
         until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
         store.topic("t").append(b"mine", partition=1)
@@ -62,7 +62,7 @@ def test_waiting_share_group_reads_new_partitions(store: Store, monkeypatch: pyt
 def test_dead_letters_go_to_a_topic_that_grew(store: Store) -> None:
     topic, letters = filled(store, 1), store.topic("letters")
     with store.share_group("g", topic, max_delivery_count=1, dead_letter=letters) as group:
-        elsewhere.grow(store, "letters", 3)
+        other_process.grow(store, "letters", 3)
         for record in group.records():
             group.reject(record)
     assert len(list(letters.read())) == 1

@@ -5,8 +5,8 @@ from pathlib import Path
 import kafkalite
 from tests.conftest import OpenStore
 from tests.default.storage.cleaner.test_purge import GONE
+from tests.kit.disk_search import remains
 from tests.kit.procs import python
-from tests.kit.remains import remains
 
 WORKER = """
 import sys, threading

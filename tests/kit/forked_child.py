@@ -20,11 +20,11 @@ def forked(work: Callable[[], str]) -> str:
 
     A child that takes longer than `PATIENCE_S` seconds ends with SIGALRM. The caller has no store open.
     """
-    with Apart(work) as apart:
+    with ForkedChild(work) as apart:
         return apart()
 
 
-class Apart:
+class ForkedChild:
     """`forked`, again and again: the child that answered "right" does the work once more, any other is replaced.
 
     For work that sees its cases on the disk: forking a process as large as a test's costs more than opening a store.
