@@ -17,7 +17,7 @@ from kafkalite.formats.tables.registered import Schemas
 MAX_SCHEDULED: Final = 100
 MAX_NAMED_GROUPS: Final = 20
 COMMON_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", "max.message.bytes", "compression.type")
-RETENTION_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes")
+RETENTION_SETTINGS: Final = ("cleanup_policy", "retention_ms", "retention_bytes", "delete_finished")
 
 
 class TopicOperations:

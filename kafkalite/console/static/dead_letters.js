@@ -2,7 +2,7 @@
 import { request } from "./api.js";
 import { ask, facts, notify } from "./dialog.js";
 import { button, code, field, h, input, link, note, panel, patch } from "./dom.js";
-import { count, plural } from "./format.js";
+import { count, formatTime, plural } from "./format.js";
 import { rendered } from "./highlight.js";
 import { listing } from "./listing.js";
 import { openRecord } from "./records.js";
@@ -35,6 +35,7 @@ export function showDeadLetters(container, route, topic, onDeadLetter) {
     tools,
     columns: () => [
       route.about.write && ["", box, "meta"],
+      ["Failed (UTC)", (one) => formatTime(one.time).slice(0, 19), "time", "time"],
       ["Source", (one) => one.source && link("topics", one.source), "meta", "source"],
       ["Group", (one) => one.group, "key", "group"],
       ["Attempts", (one) => count(one.attempts), "number wide", "attempts"],

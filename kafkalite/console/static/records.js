@@ -220,12 +220,17 @@ export async function openRecord(topic, partition, offset, selection, signal) {
       one.truncated && note(`Only a part of the ${part} is shown. Copy or download it to see all of it.`),
     ];
   };
+  const traceback = record.headers.findLast(([name]) => name === "_dlq.errors.traceback");
   const dialog = openDialog(`${topic}, partition ${partition}, offset ${offset}`, "large",
     note(`${formatTime(record.time)} UTC · ${size(record.size)}`),
     section("Key", "key", "auto"), section("Value", "value", selection.type ?? "auto"),
+    traceback && [
+      h("h3", {}, "Traceback", h("span", { className: "last" }, copyButton("Copy the traceback", () => traceback[1].text))),
+      h("pre", { tabIndex: 0 }, rendered(traceback[1], pattern)),
+    ],
     record.headers.length > 0 && [
       h("h3", {}, "Headers"),
-      table([["Name", ([name]) => highlight(name, false, pattern), "name mono"], ["Value", ([, value]) => rendered(value, pattern), "name mono"]], record.headers),
+      table([["Name", ([name]) => highlight(name, false, pattern), "name mono"], ["Value", ([, value]) => rendered(value, pattern), "name mono"]], record.headers.filter((one) => one !== traceback)),
       record.header_count > record.headers.length && note(`Showing ${count(record.headers.length)} of ${count(record.header_count)} headers.`),
     ]);
   if (record.hit && !dialog.querySelector("mark")) { // it is within binary data, or in a header that is not shown in full

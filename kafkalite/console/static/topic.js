@@ -51,7 +51,7 @@ export function show(container, route) {
       "Cleanup": info.cleanup_policy === "" ? "none" : info.cleanup_policy,
       "Retention": info.cleanup_policy?.includes("delete") ? retention(info) : null,
       "Hidden by an open transaction": info.uncommitted ? plural(info.uncommitted, "offset") : null,
-    }, "facts"));
+    }, "facts"), Boolean(info.delete_finished) && note("This topic deletes finished jobs (", code("delete.finished"), "): a record is removed once all groups have finished it."));
   });
   TABS.get(tab)[1](content, route, name, () => {
     deadLetterTopics.add(name);
@@ -59,8 +59,8 @@ export function show(container, route) {
   });
 }
 
-function retention({ retention_ms: time, retention_bytes: bytes }) {
-  return [time >= 0 && duration(time), bytes >= 0 && `${size(bytes)} per partition`].filter(Boolean).join(" or ") || "forever";
+function retention({ retention_ms: time, retention_bytes: bytes, delete_finished: deletesFinished }) {
+  return [deletesFinished && "until finished", time >= 0 && duration(time), bytes >= 0 && `${size(bytes)} per partition`].filter(Boolean).join(" or ") || "forever";
 }
 
 async function remove(route, name) {
@@ -168,6 +168,7 @@ function loss({ name, value: old }, value) {
   const isLower = Number(value) >= 0 && (Number(old) < 0 || Number(value) < Number(old));
   if (name === "cleanup.policy" && added("compact")) return "All but the latest record of each key will be deleted permanently.";
   if (name === "cleanup.policy" && added("delete")) return "Records that exceed retention.ms or retention.bytes will be deleted permanently.";
+  if (name === "delete.finished" && value !== old && value.trim().toLowerCase() !== "false") return "Records that all groups have finished will be deleted permanently.";
   if (name === "retention.ms" && isLower) return `Records older than ${duration(Number(value))} will be deleted permanently, if the cleanup policy includes delete.`;
   if (name === "retention.bytes" && isLower) return `The oldest records beyond ${size(Number(value))} per partition will be deleted permanently, if the cleanup policy includes delete.`;
   if (/^(delete\.retention|m..\.compaction\.lag)\.ms$/.test(name) && isLower) return "Compaction will delete records sooner.";

@@ -338,6 +338,31 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
     assert Counter(str(record.value) for record in retries.read()) == Counter(map(str, canceled))
 
 
+def test_a_dead_letter_shows_its_time_and_traceback(site: Site) -> None:
+    traceback = 'Traceback (most recent call last):\n  File "<b>.py", line 1, in <module>\nKeyError: 7'
+    headers = {"_dlq.errors.message": b"KeyError: 7", "_dlq.errors.traceback": traceback.encode()}
+    site.store.topic("mails.failed", retention_ms=-1).append(b"7", headers=headers, timestamp_ms=1_700_000_000_000)
+    with site.open("#topics/mails.failed/dead-letters") as page:
+        page.get_by_text("2023-11-14 22:13:20").click()
+        assert page.locator("h3:has-text('Traceback') + pre").inner_text() == traceback
+        site.picture(page, "traceback")
+    site.store.delete_topic("mails.failed")
+
+
+def test_a_topic_says_that_it_deletes_finished_jobs(site: Site) -> None:
+    with site.open("#topics/flights") as page:
+        page.get_by_text("Retention").wait_for()
+        assert page.get_by_text("finished").count() == 0
+    if site.backend == "kafka":  # it has no such setting
+        return
+    site.store.topic("mails", delete_finished=True)
+    with site.open("#topics/mails") as page:
+        page.get_by_text("This topic deletes finished jobs").wait_for()
+        assert page.get_by_text("forever").count() == 0
+        site.picture(page, "finished-jobs")
+    site.store.delete_topic("mails")
+
+
 # Groups
 
 
