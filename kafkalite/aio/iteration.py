@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.steps import CANCELLED
@@ -34,6 +34,12 @@ _END: Final = object()
 """The end of an iterator. A future cannot raise StopIteration."""
 _NOTHING_YET: Final = object()
 """A thread has waited briefly. It waits again only for a task, so an abandoned iterator frees it and its client."""
+
+
+class _Owner(Protocol):
+    """The topic or the store that an iterator reads."""
+
+    _context: Context
 
 
 class _Feed(Generic[S]):
@@ -172,9 +178,13 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     batch.
     """
 
-    def __init__(self, context: Context, begin: Callable[[], Reader], timeout: float | None = None) -> None:
-        self._feed: _Feed[Reader] = _feed(context, lambda: SplittingReader(begin()))
+    def __init__(self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None) -> None:
+        self._feed: _Feed[Reader] = _feed(owner._context, lambda: SplittingReader(begin()))
+        self._owner = owner
         self._timeout = timeout
+
+    def __repr__(self) -> str:
+        return f"<async iterator of record batches from {self._owner!r}>"
 
     async def __anext__(self) -> RecordBatch[K, V]:
         batch = await _next(self._feed, decode_batch, self._timeout)
@@ -190,12 +200,16 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
     """
 
     def __init__(
-        self, context: Context, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
+        self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
     ) -> None:
-        self._feed = _feed(context, begin, in_thread=in_thread)
+        self._feed = _feed(owner._context, begin, in_thread=in_thread)
+        self._owner = owner
         self._timeout = timeout
         self._run: Iterator[Record[Any, Any]] = iter(())
         self._left = RECORDS_PER_YIELD
+
+    def __repr__(self) -> str:
+        return f"<async iterator of records from {self._owner!r}>"
 
     async def __anext__(self) -> Record[K, V]:
         self._left -= 1

@@ -270,7 +270,7 @@ class Store:
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         given = [handle_of(one) for one in topics]
-        return RecordIterator(self._context, partial(self._sync._reader, given, start, until, nothing_yet))
+        return RecordIterator(self, partial(self._sync._reader, given, start, until, nothing_yet))
 
     async def sql(
         self,

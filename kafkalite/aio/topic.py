@@ -286,7 +286,7 @@ class Topic(Generic[K, V]):
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
         self._context.check_open()
-        return RecordIterator(self._context, self._sync._table_reader, in_thread=True)
+        return RecordIterator(self, self._sync._table_reader, in_thread=True)
 
     def read(
         self,
@@ -328,7 +328,7 @@ class Topic(Generic[K, V]):
         self._context.check_open()
         check_timeout(timeout)
         reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
-        return RecordIterator(self._context, reader, timeout)
+        return RecordIterator(self, reader, timeout)
 
     def batches(
         self,
@@ -369,7 +369,7 @@ class Topic(Generic[K, V]):
         self._context.check_open()
         check_timeout(timeout)
         reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
-        return BatchIterator(self._context, reader, timeout)
+        return BatchIterator(self, reader, timeout)
 
     def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
@@ -389,7 +389,7 @@ class Topic(Generic[K, V]):
         """
         self._context.check_open()
         sync._check_tail(n)
-        return RecordIterator(self._context, partial(self._sync._tail_reader, n, key), in_thread=True)
+        return RecordIterator(self, partial(self._sync._tail_reader, n, key), in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:
         """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.

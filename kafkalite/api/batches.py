@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat, starmap
-from typing import Any, Final, Generic, Literal, TypeVar, overload
+from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
 from kafkalite.api.handle import Owner
 from kafkalite.backend import Fetched, Reader, Source
@@ -197,13 +197,16 @@ class SplittingReader:
 
 
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
-    """The batches of a reader. It keeps `owner`, the store, from being collected while it is in use."""
+    """The batches of a reader. It keeps `owner`, a store or a topic, from being collected while it is in use."""
 
     def __init__(self, reader: Reader, owner: Owner, timeout: float | None = None) -> None:
         self._take = reader.take
         self._take_batch = SplittingReader(reader).take
         self._owner = owner
         self._timeout = timeout
+
+    def __repr__(self) -> str:
+        return f"<iterator of record batches from {self._owner!r}>"
 
     @lifecycle.resumable
     def __next__(self) -> RecordBatch[K, V]:
@@ -219,16 +222,32 @@ class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     def records(self) -> Iterator[Record[K, V]]:
         """Return the records of all batches."""
         if self._timeout is not None:
-            return _Resumable(self.next_records)
-        return chain.from_iterable(Runs(self.next_records))
+            return _Resumable(self.next_records, self._owner)
+        records = cast("_Chained", _Chained.from_iterable(Runs(self.next_records)))
+        records.owner = self._owner
+        return records
+
+
+class _Chained(chain[Record[Any, Any]]):
+    """A `chain` that says what it reads."""
+
+    __slots__ = ("owner",)
+    owner: Owner
+
+    def __repr__(self) -> str:
+        return f"<iterator of records from {self.owner!r}>"
 
 
 class _Resumable(Iterator[Record[K, V]], Generic[K, V]):
     """Chains runs of records. Unlike `chain`, it can continue after it has raised StopIteration."""
 
-    def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]]) -> None:
+    def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]], owner: Owner) -> None:
         self._next_run = next_run
+        self._owner = owner
         self._run: Iterator[Record[K, V]] = iter(())
+
+    def __repr__(self) -> str:
+        return f"<iterator of records from {self._owner!r}>"
 
     def __next__(self) -> Record[K, V]:
         while True:

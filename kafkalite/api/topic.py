@@ -542,7 +542,7 @@ class Topic(Generic[K, V]):
             TopicSettingsError: The topic has no key index.
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
-        return Batches(self._table_reader(), self._store).records()
+        return Batches(self._table_reader(), self).records()
 
     def _table_reader(self) -> Reader:
         self._handle.check_open()
@@ -582,7 +582,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout).records()
+        return Batches(self._reader(partition, key, start, until, timeout), self, timeout).records()
 
     def batches(
         self,
@@ -618,7 +618,7 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self._store, timeout)
+        return Batches(self._reader(partition, key, start, until, timeout), self, timeout)
 
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
@@ -702,7 +702,7 @@ class Topic(Generic[K, V]):
             ConfigError: `n` is negative or not an integer.
         """
         _check_tail(n)
-        return Tail(Batches(self._tail_reader(n, key), self._store).records())
+        return Tail(Batches(self._tail_reader(n, key), self).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:

@@ -54,6 +54,9 @@ class Items(Iterator[Any]):
         self._loop = loop
         self._iterator = iterator
 
+    def __repr__(self) -> str:
+        return repr(self._iterator)
+
     def __next__(self) -> Any:
         item = self._loop.call(anext, self._iterator, Ellipsis)
         if item is Ellipsis:
@@ -89,6 +92,9 @@ class Awaiting:
     def __init__(self, loop: Loop, wrapped: Any) -> None:
         self.loop = loop
         self.wrapped = wrapped
+
+    def __repr__(self) -> str:
+        return repr(self.wrapped)
 
     def __getattr__(self, name: str) -> Any:
         found = self.loop.call(getattr, self.wrapped, name)

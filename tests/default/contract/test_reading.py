@@ -117,3 +117,13 @@ def test_follower_receives_later_records(store: kafkalite.Store) -> None:
     assert next(records).value == "before"
     with on_wait(lambda: topic.append("after")):
         assert next(records).value == "after"
+
+
+def test_an_iterator_says_what_it_reads_without_reading(store: kafkalite.Store) -> None:
+    topic = store.topic("orders", value=str)
+    topic.append("tea")
+    for records in topic.read(), topic.read(until=None, timeout=60):
+        assert repr(records).endswith(f"iterator of records from {topic!r}>")
+        assert next(records).value == "tea"
+    assert repr(topic.batches()).endswith(f"iterator of record batches from {topic!r}>")
+    assert repr(store.read([topic])).endswith(f"iterator of records from {store!r}>")
