@@ -1,11 +1,12 @@
-"""A demo that runs a month of real flight data through an event store, workers and SQL, and verifies the guarantees.
+"""A demo that runs a month of real flights through one store, and verifies each result.
 
-`tour` runs the steps, each of which has its own module: `flights` (the data), `events`, `jobs`, `summary`, `ingest`,
-`readers`, `replay`, `crash` and `groups`. The steps return plain results, and only `report` prints. `reader`, `writer`,
-`checker` and `member` are programs that `child` runs as subprocesses.
+`tour` runs the five chapters, each of which has its own module: `events`, `jobs` (with `tasks`), `stream`, `summary`
+and `client`. They return plain results, and only `report` prints. `flights` reads the data.
 
 The demo uses only the public API, as an application would.
 """
+
+STORE_VARIABLE = "KAFKALITE_FLIGHTS_STORE"
 
 
 class DemoFailedError(RuntimeError):

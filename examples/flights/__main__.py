@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> Options:
     """Parse the command line, and exit with status 2 if it is invalid."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.flights",
-        description="Run a month of flights through an event store, workers and SQL, and verify that none are lost.",
+        description="Run a month of flights through events, tasks, a live stream, SQL and a Kafka client.",
     )
     parser.add_argument(
         "--data",
@@ -50,9 +50,6 @@ def parse(arguments: list[str]) -> Options:
     parser.add_argument("--limit", type=positive, metavar="N", help="read only the first N lines")
     parser.add_argument("--store", type=Path, help="create and keep the store at this new path")
     parser.add_argument("--keep", action="store_true", help="keep the temporary store")
-    parser.add_argument("--partitions", type=positive, default=8, metavar="N", help="number of partitions")
-    parser.add_argument("--readers", type=positive, default=3, metavar="N", help="number of reader processes")
-    parser.add_argument("--kills", type=positive, default=3, metavar="N", help="number of writers to kill")
     return Options(**vars(parser.parse_args(arguments)))
 
 

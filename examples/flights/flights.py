@@ -7,24 +7,17 @@ the contents, not the file name). Each line after the header becomes one record:
     key        the aircraft's tail number; null where the file says NA (2,512 canceled flights of the year)
     timestamp  the scheduled departure's hour in UTC (the column `time_hour`), in milliseconds
 
-Invariant: joining the values with newlines in their original order reproduces the file byte for byte. Order is
-preserved only within a partition, so `weave` merges the partitions using the source's lines.
-
-Values are raw lines rather than parsed rows, so that input and output can be compared with a standard checksum tool.
 January (27,004 lines) is included; see the README for its source and license.
 """
 
 import gzip
-import hashlib
 import io
 import zipfile
 import zlib
-from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
-from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -77,44 +70,6 @@ def read_flights(path: str | Path | None = None, *, limit: int | None = None) ->
         return Flights("New York, January 2013", _parsed(data, PACKAGED, limit))
     path = Path(path)
     return Flights(path.name, _parsed(path.read_bytes(), str(path), limit))
-
-
-def csv_lines(lines: Iterable[bytes]) -> bytes:
-    """Join lines into the file's contents, without the header."""
-    return b"".join(line + b"\n" for line in lines)
-
-
-def sha256(lines: Iterable[bytes]) -> str:
-    """Return the hex SHA-256 of `csv_lines(lines)`, like `tail -n +2 FILE | sha256sum`."""
-    digest = hashlib.sha256()
-    iterator = iter(lines)
-    while chunk := list(islice(iterator, 4096)):
-        digest.update(csv_lines(chunk))
-    return digest.hexdigest()
-
-
-def weave(source: Iterable[bytes], partitions: Sequence[Iterable[bytes]]) -> Iterator[bytes]:
-    """Merge the values of all partitions in the order of `source`'s lines.
-
-    Each line must be the next value of some partition, with no values left over, which proves that the partitions are
-    an order-preserving split of the file. Otherwise, raises `ValueError` with the first line that differs.
-    """
-    rest = [iter(values) for values in partitions]
-    heads: defaultdict[bytes, list[int]] = defaultdict(list)  # a partition's next value -> the partition
-    for partition, values in enumerate(rest):
-        for value in islice(values, 1):
-            heads[value].append(partition)
-    for number, line in enumerate(source, 1):
-        if line not in heads:
-            raise ValueError(f"line {number} is not the next value of any of {len(rest)} partitions: {line!r}")
-        partition = heads[line].pop()
-        if not heads[line]:
-            del heads[line]
-        yield line
-        for value in islice(rest[partition], 1):
-            heads[value].append(partition)
-    for value, (partition, *_) in heads.items():
-        raise ValueError(f"partition {partition} has values after the last line: {value!r}")
 
 
 def _parsed(data: bytes, name: str, limit: int | None) -> list[Flight]:

@@ -1,74 +1,49 @@
-"""A job queue: a pool of workers sends a notice for each canceled flight.
+"""Background tasks: one for each canceled flight. Some fail at first, and one worker is killed in a task."""
 
-Some first attempts fail, as calls to a mail server would, and the pool retries them. A flight without a tail number
-fails permanently, and goes to the dead letter topic.
-"""
-
+import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 from time import perf_counter
 from typing import Final
 
-import kafkalite
-from examples.flights.events import Canceled, aircraft_of, event_of
-from examples.flights.flights import Flight
+from examples.flights import STORE_VARIABLE
 
 WORKERS: Final = 2
 FAILS_EVERY: Final = 25
-STORE_VARIABLE: Final = "KAFKALITE_FLIGHTS_STORE"
-
-
-@dataclass(frozen=True)
-class Notice:
-    """The result of the job at offset `job`."""
-
-    job: int
-    attempts: int
 
 
 @dataclass(frozen=True, slots=True)
 class Worked:
-    """Of `jobs`, `sent` have a notice, `retried` of those after a failure. `dead` are dead letters, `lost` neither."""
+    """Of `tasks`, `retried` ran again after an exception, and `killed` after the loss of their worker."""
 
-    jobs: int
-    sent: int
+    tasks: int
     retried: int
-    dead: int
-    lost: int
+    killed: int
+    notified: list[int]
     seconds: float
 
 
-def open_notices() -> Iterator[kafkalite.Topic[bytes, Notice]]:
-    """Open the store once in each worker. This is the pool's lifespan."""
-    with kafkalite.connect(os.environ[STORE_VARIABLE], create=False) as store:
-        yield store.topic("notices", value=Notice)
+def work(path: Path, flights: Sequence[int]) -> Worked:
+    """Enqueue a task for each flight, run workers until all are finished, and read the notices."""
+    os.environ[STORE_VARIABLE] = str(path)  # workers inherit it
+    from examples.flights.tasks import app, notices, notify  # noqa: PLC0415  (it needs the variable)
 
-
-def notify(job: kafkalite.ShareRecord[str, Canceled], notices: kafkalite.Topic[bytes, Notice]) -> None:
-    """Handle one job, in a worker."""
-    if job.key is None:
-        raise kafkalite.DoNotRetry("the flight has no tail number")
-    if job.offset % FAILS_EVERY == 0 and job.delivery_count == 1:
-        raise ConnectionError("the mail server is busy")
-    notices.append(Notice(job.offset, job.delivery_count))
-
-
-def work(store: kafkalite.Store, rows: Sequence[Flight]) -> Worked:
-    """Enqueue the canceled flights, run the pool until it has finished them, and count the results."""
-    canceled = [(aircraft_of(row), event) for row in rows if isinstance(event := event_of(row), Canceled)]
-    jobs = store.topic("cancellations", key=str, value=Canceled)
-    jobs.append_many([event for _, event in canceled], keys=[aircraft for aircraft, _ in canceled])
-    notices, failed = store.topic("notices", value=Notice), store.topic("cancellations.failed")
-
-    os.environ[STORE_VARIABLE] = str(store.path)  # workers inherit it
-    started = perf_counter()
-    group = store.share_group("notifiers", jobs, dead_letter=failed)
-    group.run(notify, workers=WORKERS, lifespan=open_notices, backoff=0.1, until="end")
-    seconds = perf_counter() - started
-
-    attempts = {record.value.job: record.value.attempts for record in notices.read()}
-    dead = {letter.source_offset for letter in kafkalite.dead_letters(store, failed.name)}
-    lost = set(range(len(canceled))) - attempts.keys() - dead
-    retried = sum(count > 1 for count in attempts.values())
-    return Worked(len(canceled), len(attempts), retried, len(dead), len(lost), seconds)
+    with closing(app):
+        with app.store.transaction() as tx:
+            enqueue = notify.using(transaction=tx).enqueue
+            results = [
+                enqueue(flight, "kill" if number == len(flights) // 2 else None if number % FAILS_EVERY else "error")
+                for number, flight in enumerate(flights)
+            ]
+        started = perf_counter()
+        app.run(workers=WORKERS, burst=True, begin=logging.disable)  # the failures are intended
+        seconds = perf_counter() - started
+        states = [result.state for result in results]
+        if any(state.status in {"READY", "RUNNING"} for state in states):  # `run` returns after Ctrl-C
+            raise KeyboardInterrupt
+        retried = sum(state.failures for state in states)
+        killed = sum(len(state.worker_ids) - 1 for state in states) - retried
+        return Worked(len(flights), retried, killed, [record.value for record in notices.read()], seconds)

@@ -20,14 +20,10 @@ from rich.syntax import Syntax
 from rich.table import Table
 from rich.text import Text
 
-from examples.flights.crash import Crashed
+from examples.flights.client import Consumed
 from examples.flights.events import Departed, History, Recorded
-from examples.flights.flights import COLUMN, Flights
-from examples.flights.groups import Shared
-from examples.flights.ingest import Ingested
+from examples.flights.flights import Flights
 from examples.flights.jobs import WORKERS, Worked
-from examples.flights.readers import Reading
-from examples.flights.replay import Replayed
 from examples.flights.summary import Summary, Tally
 
 CARRIERS: Final = {
@@ -54,17 +50,14 @@ INDENT: Final = 3
 EVENTS_SHOWN: Final = 3
 NAMES_FROM_WIDTH: Final = 72
 BARS_FROM_WIDTH: Final = 50
-LONGEST_BAR: Final = 40
+MAX_BAR_WIDTH: Final = 40
 
 FULL_BLOCK: Final = "\u2588"
-HEIGHTS: Final = " \u2581\u2582\u2583\u2584\u2585\u2586\u2587\u2588"
-ASCII_HEIGHTS: Final = " .:|#"
-SHORTEST_TIMELINE: Final = 16
 EIGHTHS: Final = ("", "\u258f", "\u258e", "\u258d", "\u258c", "\u258b", "\u258a", "\u2589")
 
 
 class Report:
-    """Prints the demo's results to a console, with one method per step."""
+    """Prints the demo's results to a console, with one method per chapter."""
 
     def __init__(self, console: Console) -> None:
         self.console = console
@@ -90,7 +83,7 @@ class Report:
         return self.console.status(what) if self.console.is_terminal else nullcontext()
 
     def recorded(self, result: Recorded, history: History) -> None:
-        """Print step 1: the appends, and the last events of one aircraft."""
+        """Print chapter 1: the appends, and the last events of one aircraft."""
         self._heading(1, "Event store: a history for each aircraft")
         rest = f" The other {result.count - result.singly:,} were imported in batches."
         self._say(
@@ -105,142 +98,44 @@ class Report:
             event = record.value
             outcome = f"departed, delay {event.delay:+} min" if isinstance(event, Departed) else "canceled"
             self._say(f"  {record.timestamp:%Y-%m-%d}  {event.origin} to {event.dest}  {outcome}")
-        self._verdict("a writer that missed the last event is refused", is_good=history.is_conflict_detected)
 
     def worked(self, result: Worked) -> None:
-        """Print step 2: what became of the jobs."""
-        self._heading(2, "Workers: a job for each canceled flight")
-        self._say(f"A pool of {WORKERS} processes started and ran {result.jobs:,} jobs in {result.seconds:.1f} s.")
-        self._say(f"Notices sent: {result.sent:,}, of which {result.retried:,} after a simulated failure and a retry.")
-        self._say(f"Dead letters: {result.dead:,}, for flights without a tail number.")
-        self._verdict(f"{result.lost:,} jobs lost", is_good=result.lost == 0)
+        """Print chapter 2: what became of the tasks."""
+        self._heading(2, "Tasks: a notice for each canceled flight, and a killed worker")
+        self._say(f"{WORKERS} worker processes started and ran {result.tasks:,} tasks in {result.seconds:.1f} s.")
+        self._say(f"Run again after a simulated error: {result.retried:,}.")
+        self._say(f"Run again after the worker was killed in the middle of the task: {result.killed:,}.")
+
+    def following(self, airport: str) -> None:
+        """Print the start of chapter 3."""
+        self._heading(3, f"Live stream: the departure board of {airport}")
+        self._say("Another process appends the departures of all airports. This one follows one key, without polling:")
+
+    def arrived(self, text: str, seconds: float) -> None:
+        """Print a line of the stream."""
+        self._say(f"  {text}   flushed and received in {seconds * 1000:.1f} ms")
 
     def summarized(self, summary: Summary) -> None:
-        """Print step 3: the result of the query."""
-        self._heading(3, "SQL over the events: delays by carrier")
+        """Print chapter 4: the result of the query."""
+        self._heading(4, "SQL over the events: delays by carrier")
         wide = self.console.width >= NAMES_FROM_WIDTH
         names = {code: f"{code} {CARRIERS.get(code, '')}".rstrip() if wide else code for code in summary.by_carrier}
         longest = max(len("carrier"), *map(len, names.values()))
         self._tallies("carrier".ljust(longest), {names[code]: tally for code, tally in summary.by_carrier.items()})
         self._say(f"The query read {summary.count:,} events in {summary.seconds:.2f} s. Delay: the mean, in minutes.")
 
-    def ingested(self, result: Ingested, size: int) -> None:
-        """Print step 4: the record count and write throughput."""
-        count = sum(result.counts.values())
-        self._heading(4, "Bulk load of the raw lines")
+    def consumed(self, result: Consumed) -> None:
+        """Print chapter 5: what the Kafka client read."""
+        self._heading(5, "A Kafka client reads the same file")
         self._say(
-            f"{count:,} records into {len(result.counts)} partitions in {result.seconds:.3f} s: "
-            f"{rate(count, result.seconds)}, {megabytes(size / result.seconds)}/s."
+            f"The store was served at {result.address}. Confluent's unmodified consumer joined a group and read "
+            f"{len(result.values):,} events in {result.seconds:.1f} s. The first:"
         )
-        self._say(
-            "Each batch was acknowledged when it was on disk. Value: the CSV line; key: the tail number; "
-            "timestamp: the departure's hour."
-        )
+        self._say(result.values[0].decode())
 
-    def read_at_once(self, readings: list[Reading], digest: str) -> None:
-        """Print step 5: each reader's results, and the file's `digest`, which they matched."""
-        self._heading(5, f"Read, in {len(readings)} concurrent processes")
-        headings = ("process", "records", "records/s", "MB/s", "seconds")
-        table = _table(*headings[: 5 if self.console.width >= BARS_FROM_WIDTH else 3])
-        for reading in readings:
-            row = (
-                str(reading.pid),
-                f"{reading.count:,}",
-                f"{reading.count / reading.seconds:,.0f}",
-                f"{reading.size / reading.seconds / 1e6:,.0f}",
-                f"{reading.seconds:.3f}",
-            )
-            table.add_row(*row[: len(table.columns)])
-        self._show(table)
-        self._say("All read the same bytes. Merged in the original order, the values match the file:")
-        self._say(f"SHA-256 {digest}")
-
-    def replayed(self, result: Replayed) -> None:
-        """Print step 6: the replay."""
-        self._heading(6, f"Replay, from {result.start:%Y-%m-%d %H:%M} UTC")
-        self._say(
-            f"{result.count:,} records in {result.seconds:.3f} s, found by timestamp without reading earlier records."
-        )
-        if result.first is not None:
-            fields = result.first.value.decode().split(",")
-            carrier, flight, origin, dest = (fields[COLUMN[name]] for name in ("carrier", "flight", "origin", "dest"))
-            self._say(
-                f"The first departure: {carrier} {flight} from {origin} to {dest}, "
-                f"{result.first.timestamp:%H:%M} UTC; partition {result.first.partition}, "
-                f"offset {result.first.offset}."
-            )
-        if result.earlier:
-            self._say(
-                f"{result.earlier:,} of them have an earlier timestamp: the file is not sorted by time, and each "
-                "partition replays by offset from its first record at or after the start."
-            )
-
-    def crashed(self, result: Crashed) -> None:
-        """Print step 7: the result of each crash check."""
-        self._heading(7, "Crash test")
-        times = "once" if result.kills == 1 else f"{result.kills} times"
-        speed = f"{result.seconds:.1f} s: {rate(result.acknowledged, result.seconds)}"
-        self._say(
-            f"A writing process was killed {times} at a random moment. It logged acknowledgements "
-            f"to a file outside the store. {result.acknowledged:,} single-record commits were acknowledged "
-            f"in {speed}, each waiting for the disk."
-        )
-        self._say("Then another process opened and verified the store:")
-        self._verdict(
-            f"{result.missing_count:,} acknowledged records missing or altered",
-            is_good=result.missing_count == 0,
-        )
-        self._verdict(
-            f"{result.unacknowledged:,} unacknowledged records (at most one per kill is expected)",
-            is_good=0 <= result.unacknowledged <= result.kills,
-        )
-        self._verdict("no offset gaps in any partition", is_good=not result.gaps)
-        self._verdict("store.check() finds nothing wrong", is_good=result.is_clean)
-
-    def shared(self, result: Shared) -> None:
-        """Print step 8: each member's activity and the result of each check."""
-        self._heading(8, f"A group of {len(result.members)} worker processes, one killed")
-        room = min(LONGEST_BAR, self.console.width - INDENT - 30)
-        headings = ("process", "partitions", "records", *(["records over time"] if room >= SHORTEST_TIMELINE else []))
-        table = _table(*headings)
-        starts = [member.done[0].at for member in result.members if member.done]
-        ends = [member.done[-1].at for member in result.members if member.done]
-        for member in result.members:
-            row: list[str | Text] = [
-                str(member.pid),
-                str(len({one.partition for one in member.done})),
-                f"{len(member.done):,}",
-            ]
-            if len(headings) > len(row):
-                row.append(self._timeline([one.at for one in member.done], min(starts), max(ends), room))
-            table.add_row(*row, style="red" if member.was_killed else "")
-        if len(headings) > 3:
-            table.columns[3].justify = "left"
-        self._show(table)
-        self._say("One worker was killed without warning.")
-        if result.takeovers:
-            count = len(result.takeovers)
-            what = "Its partition was" if count == 1 else f"Its {count} partitions were"
-            self._say(f"{what} taken over within {result.takeovers[-1] * 1000:,.0f} ms.")
-        if result.gap_before is not None and result.gap_after is not None:
-            self._say(
-                f"The others did not pause: their longest time between two records was "
-                f"{result.gap_before * 1000:,.1f} ms before the kill and {result.gap_after * 1000:,.1f} ms in the "
-                "second after it."
-            )
-        self._verdict(f"{result.missing:,} of {result.total:,} records unprocessed", is_good=result.missing == 0)
-        self._verdict(
-            f"{result.repeats:,} processed twice (only the in-flight record may be)", is_good=result.repeats <= 1
-        )
-
-    def _timeline(self, times: list[int], start: int, end: int, room: int) -> Text:
-        """Draw the number of records in each of `room` time slices as a sparkline."""
-        counts = [0] * room
-        for at in times:
-            counts[min(room - 1, (at - start) * room // max(end - start, 1))] += 1
-        heights = ASCII_HEIGHTS if self.console.options.ascii_only else HEIGHTS
-        most = max(counts) or 1
-        return Text("".join(heights[-(-count * (len(heights) - 1) // most)] for count in counts), style="cyan")
+    def verdict(self, finding: str, *, is_good: bool) -> None:
+        """Print the outcome of a check."""
+        self._say(finding, verdict=Text("ok", "bold green") if is_good else Text("WRONG", "bold red"))
 
     def closing(self, seconds: float, kept: Path | None) -> None:
         """Print the total time, and the store's location if it was `kept`."""
@@ -248,9 +143,9 @@ class Report:
         where = f"the store was kept at {kept}" if kept else "the store was removed (--keep keeps it)"
         self._say(f"Done in {seconds:.1f} s; {where}.")
 
-    def code(self, snippet: Template, **values: object) -> None:
-        """Print the Python code for a step."""
-        source = snippet.substitute(values, store=self._store_name).rstrip("\n")
+    def code(self, snippet: Template) -> None:
+        """Print the Python code for a chapter."""
+        source = snippet.substitute(store=self._store_name).rstrip("\n")
         lines = Syntax("", "python", theme="ansi_dark").highlight(source).split("\n")
         self.console.print()
         for line in lines:
@@ -281,14 +176,11 @@ class Report:
     def _show(self, table: Table) -> None:
         self.console.print(Padding(table, (0, 0, 0, INDENT), expand=False))
 
-    def _verdict(self, finding: str, *, is_good: bool) -> None:
-        self._say(finding, verdict=Text("ok", "bold green") if is_good else Text("WRONG", "bold red"))
-
     def _tallies(self, label: str, tallies: Mapping[str, Tally]) -> None:
         """Print a table of departures with bars, the mean delay and cancellations."""
         has_bars = self.console.width >= BARS_FROM_WIDTH
         table = _table(label, "departures", *(["bar"] if has_bars else []), "delay", "canceled")
-        room = min(LONGEST_BAR, self.console.width - INDENT - len(label) - len("departures  +99.9  canceled") - 8)
+        room = min(MAX_BAR_WIDTH, self.console.width - INDENT - len(label) - len("departures  +99.9  canceled") - 8)
         most = max(tally.departures for tally in tallies.values()) or 1
         for name, tally in tallies.items():
             bars = [Text(self._bar(tally.departures / most, room), style="cyan")] if has_bars else []
@@ -308,11 +200,6 @@ def bar(share: float, room: int, *, is_ascii: bool = False) -> str:
         return "#" * round(share * room)
     whole, eighths = divmod(round(share * room * 8), 8)
     return FULL_BLOCK * whole + EIGHTHS[eighths]
-
-
-def rate(count: int, seconds: float) -> str:
-    """Format a rate to three significant digits, which is the precision of a run on a shared machine."""
-    return f"{float(f'{count / seconds:.3g}'):,.0f} records/s" if seconds else f"{count:,} records instantly"
 
 
 def megabytes(size: float) -> str:

@@ -1,7 +1,7 @@
-"""The Python snippets that the demo prints for each step.
+"""The Python snippets that the demo prints for each chapter.
 
-Each snippet builds on the previous one, and the tests run them in order. `$source`, `$store`, `$partitions` and
-`$start` are replaced with the demo's values. Lines are at most 70 columns.
+Each snippet builds on the previous one, and the tests run them in order. `$store` is replaced with the store's name.
+Lines are at most 70 columns.
 """
 
 from string import Template
@@ -22,15 +22,24 @@ with kafkalite.connect("$store") as store:
                   key="N14228", expected_key_offset=last)
 """)
 
-JOBS: Final = Template("""\
-from pprint import pprint  # a handler is any importable function
+TASKS: Final = Template("""\
+from kafkalite.tasks import Tasks
 
+app = Tasks("$store")
+
+@app.task(takes_context=True, retries=2)
+def notify(context, flight: int):
+    notices = app.store.topic("notices", value=int)
+    context.transaction.send(notices, flight)  # stored exactly once
+
+notify.enqueue(838)  # for `kafkalite tasks run MODULE:app`
+""")
+
+STREAM: Final = Template("""\
 with kafkalite.connect("$store") as store:
-    jobs = store.topic("cancellations", key=str, value=Canceled)
-    jobs.append(Canceled("EV", "EWR", "RDU"), key="N18120")
-    failed = store.topic("cancellations.failed")
-    group = store.share_group("notifiers", jobs, dead_letter=failed)
-    group.run(pprint, workers=2, until="end")
+    board = store.topic("board", key=str, key_index=True)
+    for record in board.read(key="EWR", until=None, timeout=1):
+        print(record.offset, record.value)  # resume with start=
 """)
 
 SQL: Final = Template(f'''\
@@ -40,48 +49,18 @@ with kafkalite.connect("$store") as store:
     print(*store.sql(query))
 ''')
 
-INGEST: Final = Template("""\
-from examples.flights.flights import read_flights
+CLIENT: Final = Template("""\
+from confluent_kafka import Consumer
 
-rows = read_flights($source).rows
-lines, keys, times = zip(*rows)   # bytes, bytes or None, milliseconds
-with kafkalite.connect("$store") as store:
-    flights = store.topic("flights", partitions=$partitions)
-    with store.producer() as producer:
-        producer.send_many(flights, lines, keys=keys,
-                           timestamps_ms=times)
+with (kafkalite.connect("$store") as store,
+      kafkalite.serve(store, port=0) as server):
+    consumer = Consumer({"bootstrap.servers": server.bootstrap,
+                         "group.id": "reports",
+                         "auto.offset.reset": "earliest"})
+    consumer.subscribe(["events"])
+    print(consumer.poll().value())
+    consumer.close()
 """)
 
-READ: Final = Template("""\
-with kafkalite.connect("$store") as store:     # any process
-    for record in store.topic("flights").read():
-        print(record.partition, record.offset, record.value)
-""")
-
-REPLAY: Final = Template("""\
-from datetime import UTC, datetime
-
-with kafkalite.connect("$store") as store:
-    start = datetime($start, tzinfo=UTC)
-    for record in store.topic("flights").read(start=start):
-        print(record.timestamp, record.value)
-""")
-
-CRASH: Final = Template("""\
-with kafkalite.connect("$store") as store:
-    proof = store.topic("crash-proof")
-    for line in lines[:100]:
-        metadata = proof.append(line)  # returns when it is on disk
-        print(metadata.partition, metadata.offset)
-    assert store.check().ok            # also after a kill
-""")
-
-GROUP: Final = Template("""\
-with kafkalite.connect("$store") as store:     # in each process
-    with store.consumer_group("delays", ["flights"]) as group:
-        for record in group.records(until="end"):
-            print(record.partition, record.offset)
-""")
-
-ALL: Final = (EVENTS, JOBS, SQL, INGEST, READ, REPLAY, CRASH, GROUP)
+ALL: Final = (EVENTS, TASKS, STREAM, SQL, CLIENT)
 """In the order of the demo."""

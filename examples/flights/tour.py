@@ -1,34 +1,29 @@
-"""Run the demo's steps in order.
+"""Run the demo's chapters in order.
 
-The demo always creates a new store, by default in a temporary directory that is deleted afterward. The store is closed
-before the crash test, so that the killed writers have exclusive use of it.
+The demo always creates a new store, by default in a temporary directory that is deleted afterward.
 """
 
+import json
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 
 import kafkalite
 from examples.flights import DemoFailedError, snippets
-from examples.flights.crash import crash
-from examples.flights.events import aircraft_of, event_of, events_topic, history, record
-from examples.flights.flights import Flight, Flights, read_flights, sha256, weave
-from examples.flights.groups import share
-from examples.flights.ingest import ingest
+from examples.flights.client import consume
+from examples.flights.events import Canceled, aircraft_of, event_of, events_topic, history, record
+from examples.flights.flights import Flight, read_flights
 from examples.flights.jobs import work
-from examples.flights.readers import Reading, read_at_once
-from examples.flights.replay import midnight_near_the_end, replay
 from examples.flights.report import Report
+from examples.flights.stream import ANNOUNCED, departure_of, follow
 from examples.flights.summary import summarize
 from kafkalite.errors import ConfigError
 
-TOPIC: Final = "flights"
-CRASH_TOPIC: Final = "crash-proof"
 STORE_NAME: Final = "flights.klite"
 
 
@@ -40,10 +35,6 @@ class Options:
     limit: int | None = None
     store: Path | None = None
     keep: bool = False
-    partitions: int = 8
-    readers: int = 3
-    kills: int = 3
-    members: int = 4
 
 
 def run(report: Report, options: Options) -> None:
@@ -52,20 +43,15 @@ def run(report: Report, options: Options) -> None:
     flights = read_flights(options.data, limit=options.limit)
     if not flights.rows:
         raise ConfigError(f"{flights.name} holds no flights; pass a file with at least one row")
-    with _workshop(keep=options.keep) as workshop:
-        path = _new_store_path(options.store or workshop / STORE_NAME)
+    with _temporary_directory(keep=options.keep) as directory:
+        path = _new_store_path(options.store or directory / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
         with kafkalite.connect(path) as store:
             _record(report, store, flights.rows)
-            _work(report, store, flights.rows)
+            _work(report, path, flights.rows)
+            _follow(report, store, flights.rows)
             _summarize(report, store, len(flights.rows))
-            topic = store.topic(TOPIC, partitions=options.partitions)
-            _ingest(report, store, topic, flights, options)
-            _read(report, topic, flights.rows, path, options.readers)
-            _replay(report, topic, flights.rows)
-            store.topic(CRASH_TOPIC, partitions=options.partitions)
-        _crash(report, path, workshop, options.kills)
-        _share(report, path, len(flights.rows), workshop, max(2, min(options.members, options.partitions)))
+            _consume(report, store, flights.rows)
         report.closing(perf_counter() - started, path if options.store or options.keep else None)
 
 
@@ -78,87 +64,55 @@ def _record(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> N
         result = record(events, rows, advance)
     found = history(events, aircraft)
     report.recorded(result, found)
+    expected = [event_of(row) for row in rows if aircraft_of(row) == aircraft]
+    _verify(report, "the history matches the file", [one.value for one in found.records] == expected)
+    _verify(report, "a writer that missed the last event is refused", found.is_conflict_detected)
     report.code(snippets.EVENTS)
-    if [one.value for one in found.records] != [event_of(row) for row in rows if aircraft_of(row) == aircraft]:
-        raise DemoFailedError(f"the events of {aircraft} do not match the file")
-    if not found.is_conflict_detected:
-        raise DemoFailedError("an append with an outdated offset was stored")
 
 
-def _work(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+def _work(report: Report, path: Path, rows: Sequence[Flight]) -> None:
+    canceled = [number for number, row in enumerate(rows) if isinstance(event_of(row), Canceled)]
     with report.working("workers are sending notices"):
-        result = work(store, rows)
+        result = work(path, canceled)
     report.worked(result)
-    report.code(snippets.JOBS)
-    if result.lost:
-        raise DemoFailedError(f"{result.lost} jobs have neither a notice nor a dead letter")
+    _verify(report, "each canceled flight has exactly one notice", sorted(result.notified) == canceled)
+    report.code(snippets.TASKS)
+
+
+def _follow(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    departures = [departure_of(row) for row in rows[:ANNOUNCED]]
+    airport, received = departures[0][0], []
+    report.following(airport)
+    with closing(follow(store, departures, airport)) as lines:
+        for text, seconds in lines:
+            report.arrived(text, seconds)
+            received.append(text)
+    expected = [text for origin, text in departures if origin == airport]
+    _verify(report, "each arrived once and in order, with a resume halfway", received == expected)
+    report.code(snippets.STREAM)
 
 
 def _summarize(report: Report, store: kafkalite.Store, total: int) -> None:
     with report.working("running a query"):
         summary = summarize(store)
     report.summarized(summary)
+    _verify(report, "the query counted every flight", summary.count == total)
     report.code(snippets.SQL)
-    if summary.count != total:
-        raise DemoFailedError(f"the query counted {summary.count} of {total} flights")
 
 
-def _ingest(
-    report: Report,
-    store: kafkalite.Store,
-    topic: kafkalite.Topic[Any, Any],
-    flights: Flights,
-    options: Options,
-) -> None:
-    with report.progress(len(flights.rows)) as advance:
-        result = ingest(store, topic, flights.rows, advance)
-    report.ingested(result, flights.size)
-    source = [repr(str(options.data))] if options.data else []
-    limit = [f"limit={options.limit}"] if options.limit else []
-    report.code(snippets.INGEST, source=", ".join(source + limit), partitions=topic.partition_count)
+def _consume(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    with report.working("a Kafka client is reading"):
+        result = consume(store, len(rows))
+    report.consumed(result)
+    expected = [{"type": type(event).__name__, **vars(event)} for event in map(event_of, rows)]
+    _verify(report, "the client's records match the file", list(map(json.loads, result.values)) == expected)
+    report.code(snippets.CLIENT)
 
 
-def _read(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight], path: Path, processes: int) -> None:
-    with report.working(f"{processes} processes are reading"):
-        readings = read_at_once(path, topic.name, processes)
-        digest = _proved_digest(topic, rows, readings)
-    report.read_at_once(readings, digest)
-    report.code(snippets.READ)
-
-
-def _proved_digest(topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight], readings: list[Reading]) -> str:
-    """Verify that every reader read exactly the file's contents, and return their SHA-256."""
-    partitions = [[record.value for record in topic.read(partition)] for partition in range(topic.partition_count)]
-    if {reading.digests for reading in readings} != {tuple(map(sha256, partitions))}:
-        raise DemoFailedError(f"the processes did not read the same bytes: {readings}")
-    try:
-        return sha256(weave((row.line for row in rows), partitions))
-    except ValueError as error:
-        raise DemoFailedError(f"the records do not match the file: {error}") from None
-
-
-def _replay(report: Report, topic: kafkalite.Topic[Any, Any], rows: Sequence[Flight]) -> None:
-    start = midnight_near_the_end(rows)
-    report.replayed(replay(topic, start))
-    report.code(snippets.REPLAY, start=f"{start.year}, {start.month}, {start.day}")
-
-
-def _crash(report: Report, path: Path, workshop: Path, kills: int) -> None:
-    with report.working("killing writers"):
-        result = crash(path, CRASH_TOPIC, workshop / "acknowledgements", kills=kills)
-    report.crashed(result)
-    report.code(snippets.CRASH)
-    if not result.is_proved:
-        raise DemoFailedError(f"the crash test failed: {result}")
-
-
-def _share(report: Report, path: Path, total: int, workshop: Path, members: int) -> None:
-    with report.working(f"{members} processes share the partitions, and one is killed"):
-        result = share(path, TOPIC, total, workshop, members=members)
-    report.shared(result)
-    report.code(snippets.GROUP)
-    if not result.is_proved:
-        raise DemoFailedError(f"the group missed {result.missing} records and processed {result.repeats} twice")
+def _verify(report: Report, claim: str, is_true: bool) -> None:
+    report.verdict(claim, is_good=is_true)
+    if not is_true:
+        raise DemoFailedError(f"this check failed: {claim}")
 
 
 def _new_store_path(path: Path) -> Path:
@@ -168,7 +122,7 @@ def _new_store_path(path: Path) -> Path:
 
 
 @contextmanager
-def _workshop(*, keep: bool) -> Iterator[Path]:
+def _temporary_directory(*, keep: bool) -> Iterator[Path]:
     """Yield a temporary directory, which is deleted afterward unless it is to be kept or a check fails."""
     path = Path(tempfile.mkdtemp(prefix="kafkalite-demo-"))
     try:

@@ -15,8 +15,9 @@ from typing import Any, Final
 import pytest
 
 import kafkalite
-from examples.flights.flights import PACKAGED_COUNT, Flights, read_flights, sha256, weave
+from examples.flights.flights import PACKAGED_COUNT, Flights, read_flights
 from kafkalite.storage.journal.place import resolve
+from tests.kit.csv_lines import sha256, weave
 from tests.kit.forks import Board, Forked, until
 from tests.system.processes.conftest import Fork
 

@@ -15,12 +15,10 @@ from examples.flights.flights import (
     MISSING,
     PACKAGED_COUNT,
     Flights,
-    csv_lines,
     read_flights,
-    sha256,
-    weave,
 )
 from kafkalite.errors import ConfigError
+from tests.kit.csv_lines import csv_lines, sha256, weave
 
 JANUARY_SHA256 = "a07b68f99deaefb99fde8f8b21fdc075217f72117a052339f348b1b3ec928985"
 YEAR_SHA256 = "563db8f117faf6ffd76aa868099df37dfa78dc17b5ac6d3d9ea6476e051a0bc4"

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from examples.flights.flights import read_flights, sha256
+from examples.flights.flights import read_flights
 
 HOME = Path(kafkalite.__file__).parent.parent
-SMALL = ("--limit", "1500", "--partitions", "3", "--readers", "2", "--kills", "1")
+SMALL = ("--limit", "1500")
 
 
 @pytest.fixture
@@ -49,22 +49,20 @@ def demo(temporary: Path, *arguments: object, **variables: str) -> subprocess.Co
 def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     done = demo(temporary, *SMALL)
     assert (done.returncode, done.stderr) == (0, "")
-    digest = sha256(row.line for row in read_flights(limit=1500).rows)
     for expected in (
         "1. Event store",
         "ok  a writer that missed the last event is refused",
-        "2. Workers",
-        "ok  0 jobs lost",
-        "3. SQL",
+        "2. Tasks",
+        "after a simulated error: 1.",
+        "killed in the middle of the task: 1.",
+        "ok  each canceled flight has exactly one notice",
+        "3. Live stream",
+        "05:15  UA 1545 to IAH",
+        "4. SQL",
         "The query read 1,500 events",
-        "1,500 records into 3 partitions",
-        "5. Read, in 2 concurrent processes",
-        f"SHA-256 {digest}",
-        "6. Replay, from 2013-01-",
         "UA United Air Lines",
-        "7. Crash test",
-        "ok  0 acknowledged records missing or altered",
-        "ok  store.check() finds nothing wrong",
+        "5. A Kafka client",
+        "ok  the client's records match the file",
         "the store was removed",
     ):
         assert expected in done.stdout
@@ -87,7 +85,8 @@ def test_named_store_stays_and_holds_the_flights(temporary: Path, tmp_path: Path
     assert f"the store was kept at {path}" in " ".join(done.stdout.split())
     assert list(temporary.iterdir()) == []
     with kafkalite.connect(path, create=False) as store:
-        assert sum(store.topic("flights").end_offsets().values()) == 1500
+        assert sum(store.topic("events").end_offsets().values()) == 1500
+        assert sorted(record.value for record in store.topic("notices", value=int).read()) == [838, 839, 840, 841]
         assert store.check().ok
 
 
@@ -116,8 +115,8 @@ def test_data_comes_from_the_option_or_the_environment(temporary: Path, tmp_path
     header = b"year,month,day,dep_time,sched_dep_time,dep_delay,arr_time,sched_arr_time,arr_delay,carrier,flight,"
     header += b"tailnum,origin,dest,air_time,distance,hour,minute,time_hour\n"
     path.write_bytes(header + b"".join(row.line + b"\n" for row in rows))
-    by_option = demo(temporary, "--data", path, "--kills", "1", "--readers", "1")
-    by_environment = demo(temporary, "--kills", "1", "--readers", "1", KAFKALITE_FLIGHTS=str(path))
+    by_option = demo(temporary, "--data", path)
+    by_environment = demo(temporary, KAFKALITE_FLIGHTS=str(path))
     for done in (by_option, by_environment):
         assert done.returncode == 0, done.stderr
         assert "some.csv: 40 departures" in done.stdout
@@ -144,17 +143,17 @@ def test_data_without_lines_is_refused(temporary: Path, tmp_path: Path) -> None:
     assert "holds no flights" in done.stderr
 
 
-def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary: Path) -> None:
+@pytest.mark.matrix
+@pytest.mark.parametrize("after", ["UA 1545 to IAH", "expected_key_offset=last"])
+def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary: Path, after: str) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-P", "-m", "examples.flights", *SMALL[:-1], "1000"],
+        [sys.executable, "-P", "-m", "examples.flights"],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
         env=environment(temporary),
     )
-    while not list(temporary.glob("*/acknowledgements")):  # the crash proof has begun: 1,000 kills take minutes
-        assert process.poll() is None
-        time.sleep(0.02)
+    assert any(after in line for line in process.stdout)
     process.send_signal(signal.SIGINT)
     _, stderr = process.communicate(timeout=60)
     assert (process.returncode, stderr) == (130, "")

@@ -1,7 +1,8 @@
 """The Python that the demo prints is Python that works."""
 
-import contextlib
-import io
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,30 +10,20 @@ import pytest
 import kafkalite
 from examples.flights import snippets
 
-VALUES = {"store": "flights.klite", "partitions": 4, "start": "2013, 1, 20", "source": "limit=3000"}
 
-
-def test_printed_lines_run_in_the_demos_order(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    namespace: dict[str, object] = {}
-    outputs = []
-    for snippet in snippets.ALL:
-        with contextlib.redirect_stdout(io.StringIO()) as output:
-            exec(snippet.substitute(VALUES), namespace)
-        outputs.append(output.getvalue().splitlines())
-    events, jobs, summary, ingest, read, replay, crash, group = outputs
-    assert events == jobs == ingest == []
-    assert "Canceled(carrier='EV'" in capfd.readouterr().out  # from a worker
-    assert len(read) == 3000
-    assert len(replay) < 3000
-    assert summary == ["Row(carrier='UA', departures=1, delay=2.0, canceled=0)"]
-    assert len(crash) == 100
-    assert len(group) == 3000
-    with kafkalite.connect("flights.klite") as store:
-        assert sorted(store.topics()) == ["cancellations", "cancellations.failed", "crash-proof", "events", "flights"]
-        assert store.check().ok
+def test_printed_lines_run_in_the_demos_order(tmp_path: Path) -> None:
+    with kafkalite.connect(tmp_path / "flights.klite") as store:
+        store.topic("board", key=str, key_index=True).append_many([b"other", b"mine"], keys=["JFK", "EWR"])
+    code = "".join(snippet.substitute(store="flights.klite") for snippet in snippets.ALL)
+    (tmp_path / "printed.py").write_text(f"{code}print(app.run_due(), app.counts()['SUCCESSFUL'])")
+    environment = os.environ | {"PYTHONPATH": str(Path(snippets.__file__).parents[2])}
+    output = subprocess.check_output([sys.executable, "printed.py"], cwd=tmp_path, env=environment, text=True)
+    assert output.splitlines() == [
+        "1 b'mine'",
+        "Row(carrier='UA', departures=1, delay=2.0, canceled=0)",
+        str(b'{"type":"Departed","carrier":"UA","origin":"EWR","dest":"IAH","delay":2}'),
+        "1 1",
+    ]
 
 
 @pytest.mark.parametrize("snippet", snippets.ALL)

@@ -1,8 +1,8 @@
-"""The power is cut at every write while the demo ingests a month of flights; recovery must be correct.
+"""The power is cut at every write while a producer loads a month of flights; recovery must be correct.
 
-The run is that of `examples.flights`: its store, its topic, its `ingest`, real segment sizes. What a
-recovered store may hold is told by the whole run's journal: what there was after some commit of it, in all
-partitions; and not less than what `ingest` had reported as acknowledged when the power went.
+The segments have their real sizes.
+What a recovered store may hold is told by the whole run's journal: what there was after some commit of it, in all
+partitions; and not less than what had been acknowledged when the power went.
 """
 
 import random
@@ -15,19 +15,18 @@ from typing import NamedTuple
 import pytest
 
 import kafkalite
-from examples.flights.flights import Flight, read_flights, sha256, weave
-from examples.flights.ingest import ingest
-from examples.flights.tour import STORE_NAME, TOPIC, Options
+from examples.flights.flights import Flight, read_flights
 from kafkalite.formats.records.envelope import parse
 from kafkalite.storage.journal.place import resolve
 from tests.default.storage.kit import abandon, abandon_at, frames_of
+from tests.kit.csv_lines import sha256, weave
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Disk, Machine, scratch, torn
 from tests.system.faults.outage import INDEXES, Cut, index_beside, is_sealed, put_beside
 
 FAULT_CLASS = "power cuts"
-OPERATION = "demo ingestion"
-PARTITIONS = Options().partitions
+OPERATION = "bulk load"
+STORE_NAME, TOPIC, PARTITIONS, CHUNK = "flights.klite", "flights", 8, 3000
 
 
 class Run(NamedTuple):
@@ -54,7 +53,7 @@ def workshop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 def recorded(root: Path, rows: list[Flight]) -> Run:
-    """The demo's ingestion, on a machine that can be cut."""
+    """The load, on a machine that can be cut."""
     root.mkdir()
     path = root / STORE_NAME
     machine = Machine(root, index=resolve(path).index)
@@ -62,14 +61,12 @@ def recorded(root: Path, rows: list[Flight]) -> Run:
     with machine:
         store = kafkalite.connect(path)
         topic = store.topic(TOPIC, partitions=PARTITIONS)
-        made, sent = len(machine.changes), 0
-
-        def advance(count: int) -> None:
-            nonlocal sent
-            sent += count
-            acknowledged.append((len(machine.changes), sent))
-
-        ingest(store, topic, rows, advance)
+        made = len(machine.changes)
+        with store.producer() as producer:
+            for base in range(0, len(rows), CHUNK):
+                chunk, keys, timestamps_ms = zip(*rows[base : base + CHUNK], strict=True)
+                producer.send_many(topic, chunk, keys=keys, timestamps_ms=timestamps_ms).result()
+                acknowledged.append((len(machine.changes), base + len(chunk)))
         values = [[record.value or b"" for record in topic.read(number)] for number in range(PARTITIONS)]
         assert store.check().ok
         abandon(store)
@@ -160,7 +157,7 @@ def compare(run: Run, promised: list[int], found: list[list[bytes | None]]) -> N
         assert values == run.values[number][: len(values)]
 
 
-def test_a_cut_at_every_write_of_the_demos_ingestion(workshop: Path) -> None:
+def test_a_cut_at_every_write_of_a_bulk_load(workshop: Path) -> None:
     run = recorded(workshop / "machine", list(read_flights(limit=6_000).rows))
     known = set()
     for cut in cuts(run, 1, torn_fates=6):

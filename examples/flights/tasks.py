@@ -1,0 +1,23 @@
+"""The application whose task notifies the passengers of a canceled flight. Each worker imports this module."""
+
+import os
+import signal
+from typing import Literal
+
+from examples.flights import STORE_VARIABLE
+from kafkalite.tasks import TaskContext, Tasks
+
+app = Tasks(os.environ[STORE_VARIABLE])
+notices = app.store.topic("notices", value=int)
+
+
+@app.task(takes_context=True, retries=2, backoff=0.1)
+def notify(context: TaskContext, flight: int, fault: Literal["kill", "error"] | None) -> None:
+    """Send a notice, which commits with the task's result. The first run then has the given fault."""
+    context.transaction.send(notices, flight)
+    if len(context.state.worker_ids) > 1:
+        return
+    if fault == "kill":
+        os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))  # on Windows, SIGTERM kills
+    if fault == "error":
+        raise ConnectionError("the mail server is busy")
