@@ -8,7 +8,7 @@ from kafkalite.errors import UnsupportedError
 from kafkalite.log import rarely
 
 MIN_VERSIONS: Final = {
-    "cli": {"click": "8.1", "rich-click": "1.8", "rich": "13.9", "prompt-toolkit": "3.0.43", "watchfiles": "1.0"},
+    "cli": {"click": "8.1", "rich-click": "1.9", "rich": "13.9", "prompt-toolkit": "3.0.43", "watchfiles": "1.0"},
     "metrics": {"prometheus-client": "0.20"},
     "kafka": {"confluent-kafka": "2.16"},
     "sql": {"duckdb": "2.0", "pyarrow": "20"},

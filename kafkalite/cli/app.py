@@ -138,46 +138,30 @@ def show_error(error: Exception) -> None:
         Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 
 
-COMMANDS = {
-    name: f"kafkalite.cli.commands.{name}:{name}"
-    for name in (
-        "acl",
-        "backup",
-        "bench",
-        "check",
-        "cluster",
-        "compact",
-        "completion",
-        "console",
-        "consume",
-        "group",
-        "info",
-        "log",
-        "metrics",
-        "mirror",
-        "produce",
-        "repair",
-        "resend",
-        "restore",
-        "serve",
-        "sql",
-        "tasks",
-        "top",
-        "topic",
-        "vacuum",
-        "user",
-        "work",
-    )
+COMMAND_GROUPS = {
+    "Everyday use": ["info", "topic", "produce", "consume", "sql", "console"],
+    "Tasks and workers": ["tasks", "work", "group", "resend"],
+    "Servers and Kafka": ["serve", "user", "acl", "mirror", "cluster"],
+    "Backup and maintenance": ["backup", "restore", "compact", "vacuum", "check", "repair"],
+    "Monitoring and tools": ["top", "metrics", "log", "bench", "completion"],
 }
+COMMANDS = {name: f"kafkalite.cli.commands.{name}:{name}" for names in COMMAND_GROUPS.values() for name in names}
 """Each top-level command is the object of the same name in the module of the same name."""
+HELP_LAYOUT = {
+    "commands_before_options": True,
+    "options_table_column_types": ["opt_all_metavar", "help"],  # more columns would break names at 80 characters
+    "delimiter_comma": ", ",
+}
 
 
 @click.group(
     cls=RootCommand,
     lazy_commands=COMMANDS,
+    panels=[click.RichCommandPanel(title, names) for title, names in COMMAND_GROUPS.items()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )
+@click.rich_config(HELP_LAYOUT)
 @click.version_option(__version__, message=f"kafkalite %(version)s ({accelerator.description})")
 def cli() -> None:
     """The SQLite of Kafka: topics in one file, for any number of processes.

@@ -166,8 +166,8 @@ SECTIONS: Final = (
         "regular cleaning",
     )),
     Section("scheduled records", 1000, _filled(
-        large_store.add_scheduled_records, "schedule a record", "schedule and deliver a record", "count scheduled records",
-        "regular cleaning",
+        large_store.add_scheduled_records, "schedule a record", "schedule and deliver a record",
+        "count scheduled records", "regular cleaning",
     )),
     Section("partitions of a consumer", 10, _partitions),
     Section("waiting readers", 5, _waiting),

@@ -31,7 +31,10 @@ from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
 from tests.kit.stalls import stalled_flushes
 
-pytestmark = pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
+pytestmark = [
+    pytest.mark.slow(wine=True),
+    pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"),
+]
 needs_maps = pytest.mark.skipif(disk.MAPS_PIN_SPACE, reason="this platform reads without maps")
 
 Lookup = Callable[[], Any]
@@ -77,7 +80,6 @@ def after_mapping(action: Callable[[], object]) -> Any:
     return mock.patch.object(Journal, "_checked", checked)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("partitions", "policy"), [(1, "delete"), (3, "delete"), (2, "compact,delete")])
 def test_random_stores(store: Store, seed: int, partitions: int, policy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     chance, before = random.Random(seed), accelerator.c.counts()
@@ -95,12 +97,10 @@ def test_random_stores(store: Store, seed: int, partitions: int, policy: Any, mo
     assert accepted("runs") > before["runs"][0]
 
 
-@pytest.mark.slow
 def test_hostile_stores(path: Path, seed: int) -> None:
     in_c(partial(accelerated_reads.compare_hostile, path, seed, 300))
 
 
-@pytest.mark.slow
 def test_hostile_batches(seed: int) -> None:
     assert 1000 < accelerated_reads.compare_batches(seed, 10_000) < 9000
 

@@ -35,6 +35,8 @@ from tests.kit.large_store import A_YEAR, unique
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow(wine=True)
+
 MORE: Final = 60
 
 
@@ -146,7 +148,6 @@ def test_an_acl_decision_ignores_other_resources() -> None:
     assert_flat(cost_of(decide(1)), cost_of(decide(MORE)))
 
 
-@pytest.mark.slow
 def test_unused_topics_and_claims_are_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "MAX_CACHED_TOPICS", 2)
     monkeypatch.setattr(producer_module, "MAX_TARGETS", 2)

@@ -18,6 +18,8 @@ from tests.default.storage.repair.test_repair import BODY, reported
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow
+
 FIRST, SECOND = "first", "second"
 SEGMENT_BYTES = 512 * 1024
 CHECKSUM = HEADER_SIZE + 17

@@ -39,6 +39,8 @@ from tests.kit import independent_reader
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow(wine=True)
+
 KEYS = (b"a", b"gone", b"b")
 
 
@@ -114,7 +116,6 @@ def test_a_running_mirror_passes_gaps_and_merges(store: Store, open_store: OpenS
         assert list(add(store, 2).tail(2)) == list(islice(arrived, 2))
 
 
-@pytest.mark.slow
 def test_persistent_queries_pass_gaps(store: Store) -> None:
     topic = add(store, 5)
     store.sql("CREATE STREAM routed AS SELECT n FROM t")
@@ -128,7 +129,6 @@ def test_persistent_queries_pass_gaps(store: Store) -> None:
         assert [row["lag"] for row in store.sql("SHOW QUERIES")] == [0]
 
 
-@pytest.mark.slow
 def test_readers_continue_across_a_merge(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 5)
     topic = add(store, 1200, [b"a"])
@@ -197,7 +197,6 @@ def test_a_merge_during_a_share_fetch_loses_no_job(
     assert jobs == [(b'{"n":%d}' % offset, 1 + (offset == 1)) for offset in (1, 3, 4, 5)]
 
 
-@pytest.mark.slow
 def test_a_share_group_decompresses_a_merged_batch_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def work(name: str) -> None:
         with store.share_group(name, name) as queue:
@@ -228,7 +227,6 @@ def test_a_share_group_acquires_no_more_bytes_after_a_merge(store: Store, monkey
 # Kafka clients
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 def test_a_kafka_client_gets_the_same_records(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from confluent_kafka import Consumer
@@ -320,7 +318,6 @@ def test_repartition_moves_what_is_left(store: Store, open_store: OpenStore, pat
     assert histories(open_store(path)) == expected
 
 
-@pytest.mark.slow
 def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> None:
     """Each of the topic's frames is damaged in turn. Whatever is missing afterward is reported as lost.
 

@@ -50,7 +50,7 @@ LINK = re.compile(r"\[[^]]*\]\(([^)#\s]+)[^)]*\)")
 ANCHORED = re.compile(r"\[[^]]*\]\(([^)#\s]*)#([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.*)$", re.MULTILINE)
 SHELL = {"sh", "bash", "shell", "console"}
-RUN_BY_THE_GATE = "python3 -m venv .venv"
+RUN_BY_THE_GATE = "python3 dev.py"
 PATIENCE_S = 120
 
 
@@ -147,7 +147,11 @@ def shell_commands(page: str) -> list[list[str]]:
 
 
 def without_the_gates_commands(page: str) -> str:
-    """The README without the two blocks that `.ci/run` runs, each in an environment that it makes for it."""
+    """The README without the two blocks that `.ci/run` runs, each in an environment that it makes for it.
+
+    Those must be its first shell blocks, so a sentence says how to run the example.
+    """
+    page = re.sub(r"`(python \w+\.py)` prints:", r"```sh\n\1\n```", page)
     return page.replace(f"```sh\n{RUN_BY_THE_GATE}", f"{NO_RUN}\n```sh\n{RUN_BY_THE_GATE}")
 
 
@@ -235,11 +239,7 @@ def test_the_readme_shows_python() -> None:
 
 def test_the_first_two_commands_of_the_readme_are_one_line_each() -> None:
     demo, tests, *_ = shell_commands((ROOT / "README.md").read_text())
-    assert len(demo) == len(tests) == 1
-    assert demo[0].startswith(f"{RUN_BY_THE_GATE} && ")
-    assert demo[0].endswith(" && .venv/bin/python -m examples.flights")
-    assert tests[0].startswith(f"{RUN_BY_THE_GATE} && ")
-    assert ".venv/bin/python -m pytest" in tests[0].rpartition(" && ")[2]
+    assert (demo, tests) == ([f"{RUN_BY_THE_GATE} demo"], [f"{RUN_BY_THE_GATE} test"])
 
 
 def test_ci_runs_the_commands_of_the_readme() -> None:

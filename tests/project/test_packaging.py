@@ -32,7 +32,7 @@ SDIST_CONTENTS = {
     ".github",
     *("kafkalite", "docs", "examples", "tests", ".ci"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md", "SECURITY.md"),
-    *(".gitignore", "MANIFEST.in", "pyproject.toml", "setup.py", "zensical.toml"),
+    *(".gitignore", "MANIFEST.in", "dev.py", "pyproject.toml", "setup.py", "zensical.toml"),
     *("PKG-INFO", "kafkalite.egg-info", "setup.cfg"),  # setuptools adds these
 }
 GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.(pyc|so)$|\.klite(-|$)")
@@ -164,7 +164,8 @@ def test_it_installs_and_runs_on_free_threaded_python(dist: Path, tmp_path: Path
 def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:
     example, output, *_ = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
     assert (example.language, output.is_output) == ("python", True)
-    assert run(clean_python, "-c", example.text, cwd=tmp_path) == output.text
+    (tmp_path / example.title).write_text(example.text, encoding="utf-8")
+    assert run(clean_python, example.title, cwd=tmp_path) == output.text
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ from kafkalite.workers import PoolStatus, pool
 from kafkalite.workers.arguments import MAX_CONCURRENCY, MAX_WORKERS
 from kafkalite.workers.groups import wait_for_topics
 
-BACKOFF: Final = "initial=1,factor=5,maximum=600,jitter=0.2"
+BACKOFF: Final = "'initial=1, factor=5, maximum=600, jitter=0.2'"
 TYPES: Final[dict[str, Any]] = {
     "bytes": None,
     "str": str,

@@ -26,6 +26,8 @@ from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 from tests.default.storage.kit import held_elsewhere
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 @in_loop
 async def test_start_and_until_match_the_blocking_api(path: Path) -> None:

@@ -16,7 +16,7 @@ from tests.default.storage.kit import LOG, flip, frames_of
 from tests.kit.following import follow, sleepers, until_scanned
 from tests.kit.manual_clock import until
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.real_time]
 with_and_without_index = pytest.mark.parametrize("key_index", [True, False])
 
 

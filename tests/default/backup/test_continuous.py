@@ -32,6 +32,8 @@ from tests.conftest import OpenStore
 from tests.kit import damage
 from tests.kit.manual_clock import ManualClock, until
 
+pytestmark = pytest.mark.slow
+
 SEGMENT = 512 << 10
 HOUR, DAY = 3600, 86_400
 

@@ -120,11 +120,31 @@ def all_commands(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, .
 ALL = dict(all_commands(cli))
 
 
+@pytest.mark.slow(wine=True)
 @for_each(ALL)
 def test_every_command_has_help_with_examples(names: tuple[str, ...]) -> None:
     result = CliRunner().invoke(cli, [*names, "--help"])
     assert result.exit_code == 0
     assert f"kafkalite {names[0]}" in result.output.partition("Examples:")[2]
+
+
+def test_help_groups_the_commands_with_the_everyday_ones_first() -> None:
+    output = CliRunner().invoke(cli, ["--help"]).output
+    words = ["Everyday use", " produce  ", "Tasks and workers", " tasks  ", " acl  ", " vacuum  ", "--version"]
+    assert sorted(words, key=output.index) == words
+    assert " Commands " not in output  # the title for commands without a group
+
+
+@pytest.mark.slow
+@for_each(ALL)
+def test_no_option_is_broken_or_cut_at_80_columns(names: tuple[str, ...]) -> None:
+    output = CliRunner().invoke(cli, [*names, "--help"], env={"COLUMNS": "80"}).output
+    assert max(map(len, output.splitlines())) == 80
+    first_column = " ".join(re.findall(r"(?m)^│ (\S.*?)  ", output))
+    options = [each for each in ALL[names].params if isinstance(each, click.Option) and not each.hidden]
+    expected = {name for option in options for name in (*option.opts, *option.secondary_opts)}
+    expected |= {name.lower() for one in options if not one.metavar for name in getattr(one.type, "choices", ())}
+    assert expected <= set(re.findall(r"[\w-]+", f"{first_column} {first_column.lower()}"))
 
 
 @for_each(ALL)

@@ -17,6 +17,8 @@ from kafkalite.cli.service import ServiceCommand
 from kafkalite.system import log_lines
 from tests.default.cli.conftest import Run
 
+pytestmark = pytest.mark.slow
+
 SECRET = "hunter2"
 
 

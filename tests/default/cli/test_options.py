@@ -9,6 +9,8 @@ from kafkalite.cli.options import get_topic, open_store
 from kafkalite.errors import StorePermissionError
 from tests.default.cli.conftest import Run
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orders: Path) -> None:
     expected = "TOPIC   PARTITIONS  RECORDS\norders           2        5\n"

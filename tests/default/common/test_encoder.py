@@ -15,6 +15,8 @@ from kafkalite.common.encoder import RawColumns
 from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.system import clock
 
+pytestmark = pytest.mark.slow
+
 OpenStore = Callable[..., Store]
 Way = Callable[..., None]
 MIB = 1024 * 1024

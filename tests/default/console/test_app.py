@@ -20,6 +20,8 @@ from tests.conftest import OpenStore
 from tests.default.console.kit import ORIGIN, TOKEN, Api, api_of
 from tests.kit.manual_clock import until
 
+pytestmark = pytest.mark.slow
+
 WRITES = (
     "create_topic", "alter_topic", "add_partitions", "delete_topic", "clean", "append", "resend", "reset_offsets",
     "delete_group", "drop_query", "cancel_scheduled", "change_tasks",

@@ -35,6 +35,8 @@ from kafkalite.contrib.django.backend import _uncommitted
 from kafkalite.tasks.state import MAX_VALUE_BYTES
 from kafkalite.tasks.task_store import LEVELS
 
+pytestmark = pytest.mark.slow
+
 DoesNotExist = compat.tasks.exceptions.TaskResultDoesNotExist
 InvalidTask = getattr(compat.tasks.exceptions, "InvalidTask", None) or compat.tasks.exceptions.InvalidTaskError
 HOUR = timedelta(hours=1)

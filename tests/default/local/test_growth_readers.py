@@ -23,6 +23,8 @@ from tests.kit.cost import Cost, assert_flat, cost_of
 from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Follow = Callable[[Topic[Any, Any]], Callable[[], list[Any]]]
 KINDS = ["consumer group", "share group", "reader"]
 

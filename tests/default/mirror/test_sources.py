@@ -16,6 +16,8 @@ from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import offsets
 from tests.default.mirror.test_mirrored_topic import OpenTransaction
 
+pytestmark = pytest.mark.slow(wine=True)
+
 YEAR_MS = 365 * 86_400_000
 Gateway = Callable[..., Store]
 
@@ -105,7 +107,6 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
     assert [len(list(copy.read(number))) for number in range(3)] == [15, 9, 0]  # a partition keeps its place
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("counts", [(1, 1), (1, 3), (3, 2)])
 def test_sources_with_the_same_names_share_a_topic(gateway: Gateway, center: Store, counts: tuple[int, int]) -> None:
     a, b = gateway("a", partitions=counts[0]), gateway("b", partitions=counts[1], retention_ms=10**9)
@@ -305,7 +306,6 @@ def test_a_named_mirror_copies_no_group_offsets(gateway: Gateway, center: Store)
     assert (run(a, center, name="a"), center.admin.groups()) == (3, [])
 
 
-@pytest.mark.slow
 def test_a_gateway_needs_only_the_documented_permissions(gateway: Gateway, center: Store) -> None:
     a = gateway("a")
     add(a)

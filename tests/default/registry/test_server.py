@@ -308,6 +308,7 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
     assert client.register_schema("s", avro())
 
 
+@pytest.mark.slow(wine=True)
 @pytest.mark.parametrize(
     ("method", "path", "body", "code"),
     [

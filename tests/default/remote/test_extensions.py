@@ -424,6 +424,7 @@ def test_records_of_a_topic_that_is_only_compacted_cannot_be_deleted(
     assert table.beginning_offsets() == {0: 0}
 
 
+@pytest.mark.slow(wine=True)
 def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnection, topic: TopicState) -> None:
     """An exception in a handler would close the connection, and raise `OutcomeUnknownError` here."""
     numbers = [-1, 0, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), float("nan"), True, None]

@@ -53,6 +53,8 @@ from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 
+pytestmark = pytest.mark.slow
+
 NOTHING = VersionedValue(None, 0)
 HOUR = 3600.0
 

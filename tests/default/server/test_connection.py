@@ -14,6 +14,8 @@ from kafkalite.server.server import Server, serve
 from tests.default.server.kit import BY_NAME, fetch_request, produce, produce_request, sent
 from tests.kit.wire_client import SIZE, WireClient
 
+pytestmark = pytest.mark.slow(wine=True)
+
 ASK = ApiVersionsRequest(client_software_name="test", client_software_version="1")
 
 
@@ -121,7 +123,6 @@ def test_a_hostile_client_ends_its_connection_only(
     assert produce(client, "orders", sent(b"one")).error_code == 0
 
 
-@pytest.mark.slow
 def test_an_incomplete_request_times_out(
     client: WireClient, server: Server, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

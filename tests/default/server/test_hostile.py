@@ -20,6 +20,8 @@ from kafkalite.server.server import Server
 from tests.kit.messages import generated
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow
+
 MUTATIONS = 200
 
 

@@ -46,6 +46,8 @@ from tests.kit.manual_clock import until
 from tests.kit.races import holding_write
 from tests.kit.wire_client import SIZE, WireClient
 
+pytestmark = pytest.mark.slow(wine=True)
+
 metadata = importlib.import_module("kafkalite.server.apis.metadata")  # its handler has the same name
 MESSAGE_TOO_LARGE, LEADER_NOT_AVAILABLE, POLICY_VIOLATION, GROUP_MAX_SIZE_REACHED = 10, 5, 44, 81
 

@@ -22,6 +22,8 @@ from tests.kit.accelerated_reads import accepted, agreed
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 def fetch(store: Store, offset: int, max_bytes: int = 1 << 20, end: int = 1 << 60) -> Any:
     engine = engine_of(store)

@@ -11,6 +11,8 @@ import kafkalite
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from tests.default.local.read.waiting import on_wait
 
+pytestmark = pytest.mark.slow
+
 pytest.importorskip("duckdb")
 
 Open = Callable[..., kafkalite.Store]

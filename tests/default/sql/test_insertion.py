@@ -20,6 +20,8 @@ from kafkalite.formats.records import control, native
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
 
+pytestmark = pytest.mark.slow
+
 Open = Callable[..., kafkalite.Store]
 TOTALS = """
     INSERT INTO totals SELECT item, count(*) AS n, sum(amount) AS total, max(_offset) AS last

@@ -22,6 +22,8 @@ from kafkalite.sql.window import EventTime, Window
 from tests.default.sql.test_insertion import latest, store
 from tests.kit.stalls import stalled_flushes
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["store"]  # fixtures
 
 MINUTE_MS = 60_000

@@ -28,7 +28,7 @@ from tests.default.storage.kit import LOG, Fault
 from tests.kit import random_commits
 from tests.kit.manual_clock import ManualClock
 
-pytestmark = pytest.mark.needs("accelerator")
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.needs("accelerator")]
 
 Topic = kafkalite.Topic[Any, Any]
 
@@ -63,7 +63,6 @@ def topic(store: kafkalite.Store) -> Topic:
     return used(store)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("durability", ["none", "commit"])
 @pytest.mark.parametrize("count", [1500, pytest.param(25_000, marks=pytest.mark.full)])
 def test_random_operations_give_the_same_journal_rows_and_results(
@@ -103,7 +102,6 @@ def test_an_operation_is_done_before_any_python_code_can_be_interrupted(
 
 @pytest.mark.parametrize("at", range(1, 6))
 @pytest.mark.parametrize("error", [KeyboardInterrupt, kit.Killed, lambda: OSError(errno.EIO, "injected")])
-@pytest.mark.slow
 def test_a_fault_at_each_step_has_the_same_effect(
     open_store: OpenStore,
     tmp_path: Path,
@@ -298,7 +296,6 @@ def test_it_uses_replaced_functions_of_the_disk(topic: Topic, monkeypatch: pytes
     replaced.assert_called_once()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fill", [b"\0", b"\x7f", b"\xff"])
 @pytest.mark.parametrize(
     "row",

@@ -29,6 +29,8 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.default.storage.kit import abandon
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Row = tuple[bytes | None, bytes | None, int, tuple[tuple[str, bytes | None], ...]]
 """Value, key, timestamp, headers."""
 

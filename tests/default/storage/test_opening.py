@@ -28,6 +28,8 @@ from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.default.storage.kit import Fault, Killed, abandon, abandon_at, copied, reboot, remount, state_of, values
 
+pytestmark = pytest.mark.slow(wine=True)
+
 NAMES = [b"%d" % number for number in range(5)]
 
 
@@ -86,7 +88,6 @@ def interrupted_creations(path: Path, **settings: Any) -> list[Path]:
     raise AssertionError("creation never ran through")
 
 
-@pytest.mark.slow
 def test_creation_interrupted_at_every_step_restarts(path: Path) -> None:
     places = interrupted_creations(path)
     assert len(places) > 10
@@ -100,7 +101,6 @@ def test_creation_interrupted_at_every_step_restarts(path: Path) -> None:
 
 
 # Fails as long as the settings are a commit of their own after the creation.
-@pytest.mark.slow
 def test_restarted_creation_uses_the_new_settings(path: Path) -> None:
     for place in interrupted_creations(path, durability="none", segment_bytes=1 << 20):
         with kafkalite.connect(place, durability="none", segment_bytes=1 << 20) as store:

@@ -141,6 +141,7 @@ def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafka
     assert {record.key: record.value for record in table.read()} == latest
 
 
+@pytest.mark.slow(wine=True)
 def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: kafkalite.Store, path: Path) -> None:
     burst, index = store.topic("burst", key_index=True), resolve(path).index
     with bounded(path), store.consumer_group("g", store.topic("t")) as group:
@@ -239,6 +240,7 @@ def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: 10 * count})
 
 
+@pytest.mark.slow(wine=True)
 @pytest.mark.parametrize("settings", [{}, {"retention_bytes": 200_000}], ids=["permanent", "retention"])
 def test_an_accepted_scheduled_record_has_room_for_its_delivery(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, settings: dict[str, int]

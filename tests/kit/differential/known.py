@@ -73,7 +73,7 @@ KNOWN: Final = (
         DEFAULT,
         r"DescribeConfigs v4 default of \S+ \| results\.configs\.value ",
         "`max.message.bytes` is 1048588. Share groups start at `latest`, and use `read_uncommitted`.",
-        "1048576, `earliest` and `read_committed`. The README lists all such defaults.",
+        "1048576, `earliest` and `read_committed`. [For Kafka users](../for-kafka-users.md) lists all such defaults.",
     ),
     Known(
         KAFKA_BUG,

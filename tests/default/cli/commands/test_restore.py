@@ -3,9 +3,13 @@
 import json
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from tests.default.cli.conftest import Run
 from tests.kit.manual_clock import ManualClock
+
+pytestmark = pytest.mark.slow
 
 
 def test_upload_twice_and_restore_each(run: Run, orders: Path, tmp_path: Path, manual_clock: ManualClock) -> None:

@@ -24,6 +24,8 @@ from kafkalite.formats.records.envelope import (
 )
 from tests.kit import v2_batches
 
+pytestmark = pytest.mark.slow
+
 HAS_CRC32C = find_spec("crc32c") is not None
 needs_crc32c = pytest.mark.skipif(not HAS_CRC32C, reason="CRC-32C needs the wire extra")
 both = pytest.mark.parametrize("payload", [native, pytest.param(v2_batches, marks=needs_crc32c)])

@@ -19,6 +19,8 @@ from tests.conftest import OpenStore
 from tests.default.local.groups.invariants import description, violations
 from tests.default.local.groups.kit import filled
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Store = kafkalite.Store
 NOW_MS = 1_000
 

@@ -21,6 +21,8 @@ from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Group, Store, filled, next_offset
 from tests.kit.manual_clock import until
 
+pytestmark = pytest.mark.slow(wine=True)
+
 THIRD = TopicPartition("t", 2)
 
 

@@ -39,6 +39,8 @@ from tests.default.local.groups.kit import (
 from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock, until
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 @pytest.fixture
 def store(layout: Path | str, open_store: OpenStore) -> Store:
@@ -504,7 +506,6 @@ def test_a_topic_is_deleted_while_its_partitions_are_assigned(store: Store) -> N
         assert group.assignment == [FIRST]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "strategy",
     [

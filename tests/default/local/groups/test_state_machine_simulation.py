@@ -2,9 +2,13 @@
 
 from collections.abc import Mapping
 
+import pytest
+
 from kafkalite.local.groups.events import NONE, ConsumerGroupMember, Install, MemberState, Output, Owns, Tick
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from tests.default.local.groups.simulation import World
+
+pytestmark = pytest.mark.slow
 
 SEEDS = range(1, 121)
 EVENTS = 250

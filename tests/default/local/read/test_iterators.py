@@ -24,6 +24,8 @@ from kafkalite.errors import (
 from kafkalite.system import clock
 from tests.conftest import has
 
+pytestmark = pytest.mark.slow(wine=True)
+
 OpenStore = Callable[..., Store]
 RECENT = 1_700_000_000_000
 PATIENCE = 60
@@ -125,7 +127,6 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
                 assert [record.offset for record in topic.read(partition, start=start, until=until)] == mine
 
 
-@pytest.mark.slow
 def test_a_time_finds_the_first_record_at_or_after_it_to_the_millisecond(store: Store) -> None:
     topic = store.topic("t")
     topic.append_many([b"v"] * 1000, timestamps_ms=range(RECENT, RECENT + 1000))
@@ -189,7 +190,6 @@ def test_a_naive_datetime_is_refused(store: Store, name: str, position: datetime
     assert f"{name}={position!r}" in str(caught.value)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "position",
     [-1, 2**63, 1.5, True, "first", "Earliest", b"end", [0], ("earliest",), {0: -1}, {0: "0"}, {0: None}],

@@ -23,6 +23,8 @@ from kafkalite.system import disk
 from tests.default.storage.kit import LOG, append, batch, flip, frames_of
 from tests.kit.faults import Injector, Kind
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
     found = LogReader(engine, engine.topic("t"), partition, start)

@@ -24,6 +24,8 @@ from kafkalite.system import clock
 from tests.default.storage.kit import LOG, append
 from tests.kit import v2_batches
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Encode = Callable[..., SealedBatch]
 HANGS = 60.0
 

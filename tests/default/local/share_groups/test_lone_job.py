@@ -18,6 +18,8 @@ from tests.conftest import OpenStore
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 @pytest.fixture
 def store(open_store: OpenStore, tmp_path: Path) -> Store:
@@ -126,7 +128,6 @@ def test_empty_poll_does_not_use_up_the_turn_of_new_records(store: Store, manual
         assert [one.value for one in group.poll()] == [b"new"]
 
 
-@pytest.mark.slow
 def test_remembered_state_always_equals_the_decoded_rows(
     store: Store, seed: int, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,6 +18,8 @@ from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.local.share_groups.kit import drained, lag
 
+pytestmark = pytest.mark.slow(wine=True)
+
 
 @pytest.fixture
 def store(open_store: OpenStore) -> Store:

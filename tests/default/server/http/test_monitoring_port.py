@@ -25,6 +25,8 @@ from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow
+
 OK = (200, "ok")
 
 

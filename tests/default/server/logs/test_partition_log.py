@@ -47,6 +47,8 @@ from tests.kit import v2_batches
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
 
+pytestmark = pytest.mark.slow(wine=True)
+
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 
 Open = Callable[..., kafkalite.Store]

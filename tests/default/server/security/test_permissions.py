@@ -39,6 +39,8 @@ from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
 
+pytestmark = pytest.mark.slow
+
 UNSUPPORTED: Final = (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT)
 LEAVES_OUT: Final = {LIST_GROUPS.key, LIST_TRANSACTIONS.key}
 """These leave out what a client may not see, which is no error."""

@@ -39,6 +39,8 @@ from tests.default.storage.kit import (
 )
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Open = Callable[..., kafkalite.Store]
 SEGMENT_BYTES = 512 * 1024
 VALUE = bytes(100_000)
@@ -362,7 +364,6 @@ def full_above(most: int) -> Callable[[int, int, int], None]:
 # Others at work
 
 
-@pytest.mark.slow
 def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=SEGMENT_BYTES, durability="interval")
     topic, kept = store.topic("t", retention_bytes=3 * len(VALUE)), store.topic("kept")

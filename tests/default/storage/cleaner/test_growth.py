@@ -18,6 +18,8 @@ from tests.default.storage.kit import LOG, Fault, append
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Open = Callable[..., Store]
 DAY = 86_400
 KEPT: list[dict[str, Any]] = [
@@ -142,7 +144,6 @@ def test_steady_deletes_cause_one_rewrite_per_delete_retention(
     assert all(record.offset >= first_day_end for record in table.read() if record.value is None)
 
 
-@pytest.mark.slow
 def test_index_stays_small_under_steady_retention(open_store: Open, path: Path, manual_clock: ManualClock) -> None:
     store = open_store(path, durability="none", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=2000)
     store.topic("sent", retention_bytes=500)

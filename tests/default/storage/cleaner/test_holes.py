@@ -16,6 +16,8 @@ from tests.default.storage.kit import abandon, copied, flip, frames_of, journal_
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow
+
 Open = Callable[..., kafkalite.Store]
 KEPT = [VALUE] * 5
 

@@ -24,6 +24,8 @@ from tests.default.storage.kit import abandon, reboot
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
 
+pytestmark = pytest.mark.slow(wine=True)
+
 INTERVAL = 301
 
 

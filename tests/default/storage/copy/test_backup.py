@@ -19,6 +19,8 @@ from tests.default.storage import kit
 from tests.kit.faults import Crash, Injector, Kind, crash, failing, no_descriptor, short_then
 from tests.kit.ledger import LEDGER
 
+pytestmark = pytest.mark.slow(wine=True)
+
 FAULT_CLASS = "process crashes"
 TARGETS = {"file": "copy.klite", "directory": "copy"}
 
@@ -336,7 +338,6 @@ def strike(store: kafkalite.Store, target: Path, kind: Kind, at: int) -> tuple[I
     return fault, None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("source", "name"), [("s.klite", "copy"), ("s", "copy.klite")])
 def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, source: str, name: str) -> None:
     target = tmp_path / name
@@ -370,7 +371,6 @@ def remove(target: Path) -> None:
     shutil.rmtree(f"{target}-unfinished", ignore_errors=True)
 
 
-@pytest.mark.slow
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "name"),

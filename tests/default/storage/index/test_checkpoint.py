@@ -24,6 +24,8 @@ from kafkalite.system import background, disk
 from tests.default.storage.kit import Fault, Killed, abandon, flip, reboot, values
 from tests.kit.manual_clock import ManualClock, until
 
+pytestmark = pytest.mark.slow(wine=True)
+
 Recoveries = list[bool]
 TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
 

@@ -18,6 +18,8 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.kit.growth import TINY, repeat_every_write
 
+pytestmark = pytest.mark.slow
+
 KEYS = [b"%0100d" % number for number in range(1500)]
 
 

@@ -17,6 +17,8 @@ from kafkalite.system import disk
 from kafkalite.system.locks import ProcessLock
 from tests.default.storage.kit import Killed, values
 
+pytestmark = pytest.mark.slow
+
 
 def make(path: Path, value: bytes, *, is_directory: bool) -> Place:
     with kafkalite.connect(f"{path}{os.sep if is_directory else ''}", durability="none") as store:

@@ -45,6 +45,8 @@ from tests.default.storage.kit import (
 )
 from tests.kit import small_store
 
+pytestmark = pytest.mark.slow
+
 LOG_ID = 10
 """A byte of a frame that is of its log id."""
 BODY = 105

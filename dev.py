@@ -1,0 +1,110 @@
+"""Run the demo or the tests in a checkout. Both first install what they need in `.venv`.
+
+    python3 dev.py demo [OPTIONS]      the demo; --help lists its options
+    python3 dev.py test [ARGUMENTS]    the tests that are not marked `slow`; the arguments are pytest's
+
+On Windows, write `py` for `python3`.
+"""
+
+from __future__ import annotations  # an old Python must get as far as the version check
+
+import importlib.util
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent
+VENV = ROOT / ".venv"
+PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
+MIN_PYTHON = (3, 11)
+TEST_WORKERS = min((os.cpu_count() or 1) + 1, 8)
+COMMANDS = {  # the extras, and the arguments of `python -m`
+    "demo": ("cli,kafka,sql,wire", ["examples.flights"]),
+    "test": ("test", ["pytest", "-q", "-n", str(TEST_WORKERS), "-m", "not slow", "--assert=plain"]),
+}
+VERSIONED = f"python{sys.version_info.major}.{sys.version_info.minor}"
+COMPILER_ADVICE = {
+    "darwin": "run `xcode-select --install`",
+    "win32": "install the Microsoft C++ Build Tools",
+}.get(sys.platform, f"install gcc and Python's headers (Debian, Ubuntu: `sudo apt install gcc {VERSIONED}-dev`)")
+
+
+def run_module(*arguments: str) -> int:
+    """Print and run `python -m ARGUMENTS` in the environment, and return its exit status."""
+    print(f"\n$ {PYTHON.relative_to(ROOT)} -m {shlex.join(arguments)}", flush=True)
+    return subprocess.call([PYTHON, "-m", *arguments], cwd=ROOT)
+
+
+def can_run(code: str) -> bool:
+    """Return whether the environment's Python runs `code` without an error."""
+    try:
+        return subprocess.call([PYTHON, "-c", code], cwd=ROOT, stderr=subprocess.DEVNULL) == 0
+    except OSError:
+        return False
+
+
+def create_environment() -> None:
+    """Create `.venv`, or check the existing one."""
+    if VENV.exists():
+        if not can_run(f"import sys; sys.exit(sys.version_info < {MIN_PYTHON})"):
+            sys.exit(f"{VENV} has no working Python 3.11 or newer. Delete it, and run this command again.")
+        return
+    if not all(map(importlib.util.find_spec, ("venv", "ensurepip"))):
+        sys.exit(
+            "This Python cannot create virtual environments. Install its venv module "
+            f"(Debian, Ubuntu: `sudo apt install {VERSIONED}-venv`), and run this command again."
+        )
+    print(f"Creating a virtual environment in {VENV}", flush=True)
+    is_created = False
+    try:
+        is_created = subprocess.call([sys.executable, "-m", "venv", VENV]) == 0
+    finally:
+        if not is_created:  # also after Ctrl-C
+            shutil.rmtree(VENV, ignore_errors=True)
+    if not is_created:
+        sys.exit(f"{VENV} could not be created. Check that the directory is writable, and that the disk has space.")
+
+
+def install(extras: str) -> None:
+    """Install the checkout and its extras with uv, which is faster, or else with pip, which knows its mirrors."""
+    project = ("-e", f".[{extras}]")
+    if not can_run("import pip"):  # as in an environment from `uv venv`
+        run_module("ensurepip")
+    has_uv = can_run("import uv") or run_module("pip", "install", "--quiet", "uv") == 0
+    is_installed = has_uv and run_module("uv", "pip", "install", "--python", VENV.name, *project) == 0
+    if not is_installed and run_module("pip", "install", *project) != 0:
+        sys.exit(
+            "The installation failed. If a download failed, check the network and proxy settings. "
+            f"If a package could not be built, {COMPILER_ADVICE}."
+        )
+    if not can_run("import kafkalite.accelerator._c"):
+        print(
+            "\nThe optional C module was not built. Everything works without it, but single calls are slower.\n"
+            f"To build it, {COMPILER_ADVICE}, delete .venv, and run this command again."
+        )
+
+
+def main(arguments: list[str]) -> int:
+    """Run a command, and return the exit status."""
+    if not arguments or arguments[0] not in COMMANDS:
+        print(__doc__, end="")
+        return 0 if arguments in (["-h"], ["--help"]) else 2
+    if sys.version_info < MIN_PYTHON:
+        sys.exit(f"kafkalite needs Python 3.11 or newer, not {VERSIONED}. Try `python3.12 dev.py {arguments[0]}`.")
+    extras, module = COMMANDS[arguments[0]]
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise each process compiles all modules again
+    try:
+        create_environment()
+        install(extras)
+    except KeyboardInterrupt:
+        return 130
+    signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C also reaches the command, which needs time to clean up
+    return run_module(*module, *arguments[1:])
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

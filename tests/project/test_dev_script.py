@@ -1,0 +1,68 @@
+"""What `dev.py` says on a machine that lacks something. The gate runs both of its commands."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    path = tmp_path / "a checkout"
+    path.mkdir()
+    shutil.copy(ROOT / "dev.py", path)
+    return path
+
+
+def dev(checkout: Path, *arguments: str, before: str = "pass", **variables: str) -> subprocess.CompletedProcess[str]:
+    code = f"import runpy, sys; {before}; runpy.run_path({str(checkout / 'dev.py')!r}, run_name='__main__')"
+    command = [sys.executable, "-c", code, *arguments]
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(("arguments", "status"), [((), 2), (("tests",), 2), (("--help",), 0)])
+def test_usage_installs_nothing(checkout: Path, arguments: tuple[str, ...], status: int) -> None:
+    done = dev(checkout, *arguments)
+    assert done.returncode == status
+    assert "python3 dev.py demo" in done.stdout
+    assert not (checkout / ".venv").exists()
+
+
+def test_without_ensurepip_it_names_debians_package(checkout: Path) -> None:
+    done = dev(checkout, "demo", before="sys.modules['ensurepip'] = None")
+    assert done.returncode == 1
+    assert f"apt install python3.{sys.version_info.minor}-venv" in done.stderr
+    assert not (checkout / ".venv").exists()
+
+
+def test_a_broken_environment_is_reported_and_kept(checkout: Path) -> None:
+    (checkout / ".venv").mkdir()
+    done = dev(checkout, "test")
+    assert done.returncode == 1
+    assert "Delete it" in done.stderr
+    assert (checkout / ".venv").exists()
+
+
+@pytest.mark.full
+def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) -> None:
+    for name in "pyproject.toml", "setup.py", "README.md", "LICENSE":
+        shutil.copy(ROOT / name, checkout)
+    for name in "kafkalite", "examples/flights":
+        shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("*.so", "__pycache__"))
+    done = dev(checkout, "demo", "--limit", "1500", CC="no-such-compiler")
+    assert done.returncode == 0, done.stderr
+    assert "lmdb" in done.stdout + done.stderr
+    assert "The optional C module was not built" in done.stdout
+    assert "Done in" in done.stdout
+
+
+def test_its_tests_include_commit_flush_and_recovery() -> None:
+    modules = [f"tests/default/storage/test_{name}.py" for name in ("commit", "flush", "recovery")]
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
+    listed = subprocess.check_output(command, cwd=ROOT, text=True)
+    assert all(listed.count(f"{module}::") >= 5 for module in modules)
