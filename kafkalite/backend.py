@@ -208,7 +208,7 @@ class Writer(Protocol):
         `NotEnoughReplicasError`, or a `StoreBusyError` that left `commit` untouched.
         """
 
-    def settle(self, timeout: float | None) -> None:
+    def resolve_in_doubt(self, timeout: float | None) -> None:
         """Wait until each commit of this backend with an unknown outcome is visible, or can no longer be stored.
 
         A commit is always ordered after those, so only reads that depend on their outcome need this call first.
@@ -303,7 +303,7 @@ class Member(Protocol[P]):
 
     @property
     def positions(self) -> Mapping[P, int]:
-        """The next offset of each partition, without the records that were taken and not settled."""
+        """The next offset of each partition, without the records that were taken and not confirmed."""
 
     @property
     def paused(self) -> set[P]:
@@ -340,7 +340,7 @@ class Member(Protocol[P]):
     def tracker(self, partition: P) -> Callable[[int], None]:
         """Return a function to call with each offset before its record is delivered. That confirms earlier records."""
 
-    def settle(self, partition: P, position: int, *, is_consumed: bool) -> None:
+    def confirm_up_to(self, partition: P, position: int, *, is_consumed: bool) -> None:
         """Confirm the records before `position`. Unless all that were taken are consumed, continue there."""
 
     def seek(self, partition: P, offset: int) -> None:
@@ -462,7 +462,7 @@ class Exchange:
         self.is_last = is_last
         """Whether to leave the group afterward, even after an error. That releases all of the member's records."""
 
-        self.is_settled = False
+        self.is_acknowledged = False
         """Whether each acknowledgement is written or in `refused`. If not, the caller passes them again."""
         self.refused: list[tuple[TopicPartition, Acknowledgement]] = []
         """Acknowledgements that were late, or that may have been lost with a connection."""

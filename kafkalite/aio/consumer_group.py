@@ -214,7 +214,7 @@ class ConsumerGroup(Generic[K, V]):
     def _put_back(self) -> None:
         """Put back records that no task received, so that they are delivered next."""
         with sync._Call(self._sync):
-            self._sync._settle(confirms=False)
+            self._sync._store_position(confirms=False)
 
     # Callbacks
 

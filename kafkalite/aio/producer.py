@@ -136,7 +136,7 @@ class _CommitScheduler:
             self._is_running = should_continue
         return should_continue
 
-    def settle(self) -> None:
+    def flush_for_close(self) -> None:
         """Commit everything, and raise what `close` is to raise. Runs in a thread."""
         self.producer._flush(Deadline(self.producer._delivery_timeout))
 
@@ -559,11 +559,11 @@ class Producer:
             await transaction.close()
         try:
             await self._after_sends()
-            await self._context.threads.call(self._scheduler.settle)
+            await self._context.threads.call(self._scheduler.flush_for_close)
         except KafkaTimeoutError:
             self._sync._mark_closed()
             raise
-        self._sync._close(0)  # every batch is settled; do not block the loop until the last one leaves the queue
+        self._sync._close(0)  # every batch has its outcome; do not block the loop until the last one leaves the queue
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

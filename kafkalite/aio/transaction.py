@@ -20,7 +20,7 @@ from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
-from kafkalite.system.loop.threads import settled
+from kafkalite.system.loop.threads import shielded_outcome
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -64,7 +64,7 @@ class Transaction:
         try:
             await self._steps.do(self._sync.__enter__)
         except asyncio.CancelledError:
-            await settled(self._steps.begin(self._sync.close))
+            await shielded_outcome(self._steps.begin(self._sync.close))
             raise
         self._is_open = True
         return self
@@ -79,7 +79,7 @@ class Transaction:
             return
         with noted_on(error, "aborting the transaction"):
             ended = self._steps.begin(end)
-        await settled(ended)
+        await shielded_outcome(ended)
 
     # Reading
 
@@ -465,7 +465,7 @@ class Transaction:
         self._check_open()
         self._is_open = False
         try:
-            await settled(self._steps.begin(partial(self._sync.commit, timeout)))
+            await shielded_outcome(self._steps.begin(partial(self._sync.commit, timeout)))
         finally:
             self._is_open = self._sync._phase is sync.TransactionPhase.OPEN  # still open if the store was busy or full
 
@@ -479,7 +479,7 @@ class Transaction:
         """
         self._check_open()
         self._is_open = False
-        await settled(self._steps.begin(self._sync.abort))
+        await shielded_outcome(self._steps.begin(self._sync.abort))
 
     async def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this.

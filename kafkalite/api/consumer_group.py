@@ -139,7 +139,7 @@ class ConsumerGroup(Generic[K, V]):
         """The member whose offsets an open transaction will commit."""
         self._in_doubt: Mapping[Any, int] | None = None
         """While the member has to rewind: the offsets that its last commit may have stored."""
-        self._rewind_seconds, self._settling = REWIND_SECONDS, calls.Resumable()
+        self._rewind_seconds, self._resolving = REWIND_SECONDS, calls.Resumable()
         self._rewinding = Outage("rewinding a member of a consumer group")
         self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
@@ -200,7 +200,7 @@ class ConsumerGroup(Generic[K, V]):
                 return
             member = self._checked_member()
             self._interrupt()
-            self._settle(confirms=False)
+            self._store_position(confirms=False)
             on_revoked, self._on_revoked = self._on_revoked, None  # it may call `close` too
             try:
                 if self._in_doubt is None:
@@ -269,7 +269,7 @@ class ConsumerGroup(Generic[K, V]):
         """Confirm the last record when a caller asks for more than `max_records`."""
         with _Call(self):
             if self._requester in (requester, ANY_REQUESTER):
-                self._settle(confirms=True)
+                self._store_position(confirms=True)
 
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
@@ -349,7 +349,7 @@ class ConsumerGroup(Generic[K, V]):
             try:
                 if (taken := self._take(partition, limit, ends, deadline)) is not None:
                     return taken
-            except (KafkaTimeoutError, OutcomeUnknownError):  # of a dead letter, which the next call settles
+            except (KafkaTimeoutError, OutcomeUnknownError):  # of a dead letter, which the next call resolves
                 if self._backend.is_remote and deadline.passed():
                     break
                 raise
@@ -357,7 +357,7 @@ class ConsumerGroup(Generic[K, V]):
 
     def _begin_request(self, requester: object) -> None:
         """Confirm the records last delivered to this requester, and make it the current one."""
-        self._settle(confirms=self._requester in (requester, ANY_REQUESTER))
+        self._store_position(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
@@ -375,7 +375,7 @@ class ConsumerGroup(Generic[K, V]):
                 return None
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
-                self._settle(confirms=self._requester in (POLL, ANY_REQUESTER))
+                self._store_position(confirms=self._requester in (POLL, ANY_REQUESTER))
             self._requester = requester
             if self._stop_requested:
                 self._stop_requested = False
@@ -423,7 +423,7 @@ class ConsumerGroup(Generic[K, V]):
             except RecordTooLargeError as too_large:  # on Apache Kafka
                 policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
             except BaseException as failure:
-                self._settle(confirms=False)
+                self._store_position(confirms=False)
                 if isinstance(failure, FencedMemberError):  # another member owns the partition now
                     return
                 raise
@@ -432,7 +432,7 @@ class ConsumerGroup(Generic[K, V]):
             fix = "" if self.settings["dead_letter"] else f". To avoid this error, pass {CHOICES}"
             raise DeserializationError(f"{text}; reading continues with the next record{fix}", error.record) from error
         rarely.warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
-        self._settle(confirms=True)
+        self._store_position(confirms=True)
 
     def _send_dead_letter(self, partition: Hashable, fetched: Fetched, why: str, tries: int) -> None:
         """Append the first of these records to the dead letter topic, and commit its offset in the same transaction."""
@@ -452,14 +452,14 @@ class ConsumerGroup(Generic[K, V]):
             raise
         member.record_commit(commit.member_offsets.offsets)
 
-    def _settle(self, *, confirms: bool) -> None:
+    def _store_position(self, *, confirms: bool) -> None:
         """Store the position of the in-flight records: after the last one, or with `confirms=False` before it."""
         member, run, taking = self._member, self._in_flight, self._taking
         if member is not None and run is None and taking in member.positions:
-            member.settle(taking, member.positions[taking], is_consumed=False)
+            member.confirm_up_to(taking, member.positions[taking], is_consumed=False)
         if member is not None and run is not None and run.partition in member.positions:
             position = run.position(confirms=confirms)
-            member.settle(run.partition, position, is_consumed=position > run.columns[-1])
+            member.confirm_up_to(run.partition, position, is_consumed=position > run.columns[-1])
         self._in_flight = self._taking = None  # last: if Ctrl-C interrupts this, the next call repeats it
 
     def _refuse_forked(self) -> None:
@@ -580,7 +580,7 @@ class ConsumerGroup(Generic[K, V]):
                 )
             if self._in_flight is not None and self._in_flight.partition == key:
                 self._in_flight.interrupt()
-                self._settle(confirms=False)
+                self._store_position(confirms=False)
             member.seek(key, wanted)
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
@@ -705,7 +705,7 @@ class ConsumerGroup(Generic[K, V]):
                     self._rewind(REWIND_SECONDS)
 
     def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
-        self._in_doubt, self._rewind_seconds, self._settling = in_doubt, REWIND_SECONDS, calls.Resumable()
+        self._in_doubt, self._rewind_seconds, self._resolving = in_doubt, REWIND_SECONDS, calls.Resumable()
         self._interrupt()
         self._in_flight = self._taking = None
 
@@ -716,7 +716,7 @@ class ConsumerGroup(Generic[K, V]):
             return
         try:
             if offsets:
-                self._settling.run(partial(self._store._handle.writer.settle, timeout), is_repeatable=True)
+                self._resolving.run(partial(self._store._handle.writer.resolve_in_doubt, timeout), is_repeatable=True)
                 sought = offsets.keys() & member.seek_offsets.keys()
                 member.record_commit({key: offsets[key] for key in sought if member.committed(key) == offsets[key]})
             member.rewind(timeout)

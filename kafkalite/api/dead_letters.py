@@ -163,7 +163,7 @@ def resend(
         raise ConfigError(f"where={where!r} is not valid: pass a function that takes a DeadLetter")
     letters = store.topic(topic, create=False)
     with store.producer() as producer:
-        producer._writer.settle(DEFAULT_TIMEOUT)  # an earlier call may have timed out
+        producer._writer.resolve_in_doubt(DEFAULT_TIMEOUT)  # an earlier call may have timed out
         return _Resender(store, producer, letters, where, to).run()
 
 

@@ -640,7 +640,7 @@ class Store:
     def flush(self, timeout: float | None = 60.0) -> None:
         """Wait until everything committed so far is on disk.
 
-        After an `OutcomeUnknownError`, this also settles that commit: once this returns, it is either visible, or will
+        After an `OutcomeUnknownError`, this also resolves that commit: once this returns, it is either visible, or will
         never be stored.
 
         Args:
@@ -654,7 +654,7 @@ class Store:
         self._handle.check_open()
         check_timeout(timeout)
         deadline = Deadline(timeout)
-        self._handle.writer.settle(timeout)
+        self._handle.writer.resolve_in_doubt(timeout)
         self._backend.admin.flush(deadline.timeout())
 
     def check(self, *, progress: "Progress | None" = None) -> "Report":

@@ -9,8 +9,8 @@ offsets together.
           --commit-->  UNKNOWN                        it was appended, and may or may not be on the disk
           --commit-->  OPEN                           `commit()` found the store busy or full, or too few replicas
 
-Every outcome other than COMMITTED rewinds the group to its committed offsets; after UNKNOWN, once the store has settled
-the commit. The keys that `get` has read are preconditions of the commit (`topic_view`).
+Every outcome other than COMMITTED rewinds the group to its committed offsets; after UNKNOWN, once the store has
+resolved the commit. The keys that `get` has read are preconditions of the commit (`topic_view`).
 """
 
 import threading
@@ -200,18 +200,18 @@ class _Batches:
         """Run a user's callback in the thread that ends the transaction."""
         call()
 
-    def settle(self, commit: Commit | None, error: BaseException | None) -> None:
+    def complete(self, commit: Commit | None, error: BaseException | None) -> None:
         """Complete all deliveries with their offsets in the commit, or with an error."""
         indexes, batches, self.all = count(), self.all, []  # a batch refers to this object: leave no cycle to collect
         for batch, _, _ in batches:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
             if commit is None or not batch.count:
-                batch.settle((), error)
+                batch.set_outcome((), error)
             else:
                 index = next(indexes)
                 batch.append = commit.appends[index]  # with the broker's timestamp
-                batch.settle(commit.offsets_of(index))
+                batch.set_outcome(commit.offsets_of(index))
 
 
 @lifecycle.guarded()
@@ -802,7 +802,7 @@ class Transaction:
                 self._group._end_transaction(offsets, is_committed=error is None)
         finally:
             self._on_end()
-            self._batches.settle(commit if error is None else None, error)
+            self._batches.complete(commit if error is None else None, error)
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
         self._phase, self._why = TransactionPhase.COMMITTING, ""
@@ -823,11 +823,11 @@ class Transaction:
             if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:
                 self._phase = TransactionPhase.OPEN
             else:
-                self._settle_failed(commit, failure, may_try_again)
+                self._handle_failed_commit(commit, failure, may_try_again)
             raise
         self._finish(TransactionPhase.COMMITTED, commit, None)
 
-    def _settle_failed(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:
+    def _handle_failed_commit(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:
         """End or reopen a transaction whose commit raised, by the rules of `Writer.commit_transaction`."""
         is_refused = commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
         if commit.is_done and commit.error is None and not isinstance(failure, KafkaliteError):  # interrupted

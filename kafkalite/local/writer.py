@@ -52,7 +52,7 @@ class LocalWriter:
         if self._id_claim is not None:
             self._id_claim.claim(timeout)
             if not self._has_claimed:  # the handle's producers share one claim
-                self.settle(timeout)
+                self.resolve_in_doubt(timeout)
                 self._has_claimed = True
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
@@ -65,8 +65,8 @@ class LocalWriter:
 
         TransactionCommit(self._engine, commit, self._id_claim, self._max_block).run(self, timeout)
 
-    def settle(self, timeout: float | None) -> None:
-        self._engine.settle(timeout)
+    def resolve_in_doubt(self, timeout: float | None) -> None:
+        self._engine.resolve_in_doubt(timeout)
 
     def close(self) -> None:
         """There is no connection to release."""

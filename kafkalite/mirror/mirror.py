@@ -33,14 +33,14 @@ from kafkalite.mirror.destination import UNCOMPACTED, PartitionRecords, is_clust
 from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
 from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
 from kafkalite.mirror.progress import (
-    SETTLE_SECONDS,
+    OPEN_TRANSACTION_SECONDS,
     TOPIC,
     Route,
     StoredProgress,
     checksum,
     rarely,
+    read_after_barrier,
     read_progress,
-    read_settled,
     wait_until_visible,
 )
 
@@ -280,7 +280,7 @@ class MirrorSession:
             for topic in self._topics.values():
                 topic.finish_creation()
             if committed and (changed := self._groups.changed(committed, self._topics)):
-                self._sync_groups(changed, stop, SETTLE_SECONDS if until else GROUP_SECONDS)
+                self._sync_groups(changed, stop, OPEN_TRANSACTION_SECONDS if until else GROUP_SECONDS)
             self._report(0, self._lag())
             if until == "end" and self._malformed:
                 raise next(iter(self._malformed.values()))
@@ -315,7 +315,7 @@ class MirrorSession:
         if new := [route for route in routes if route.topic not in self._topics]:
             self._check_no_loop({route.topic for route in new})
             opened = [self._open(route) for route in new]
-            if known := read_settled(self._target, self._progress_topic, self._producer, stop):
+            if known := read_after_barrier(self._target, self._progress_topic, self._producer, stop):
                 self._malformed |= {one.copy: known.malformed[one.copy] for one in new if one.copy in known.malformed}
                 self._add([topic for topic in opened if topic.route.copy not in self._malformed], known)
 

@@ -14,7 +14,7 @@ The value is JSON:
      "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
-without a value is a barrier: see `read_settled`.
+without a value is a barrier: see `read_after_barrier`.
 """
 
 import json
@@ -33,9 +33,9 @@ from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 
 TOPIC: Final = "kafkalite-mirror"
 BARRIER: Final = b"barrier"
-SETTLE_SECONDS: Final = 90.0
+OPEN_TRANSACTION_SECONDS: Final = 90.0
 """How long to wait for another mirror's transaction. A killed mirror's is aborted after 60 seconds."""
-SETTLE_POLL_SECONDS: Final = 0.2
+VISIBILITY_POLL_SECONDS: Final = 0.2
 
 rarely: Final = RepeatedLog("kafkalite.mirror")
 RawTopic = Topic[bytes, bytes | None]
@@ -109,7 +109,9 @@ class StoredProgress(NamedTuple):
     ends: Mapping[int, int]
 
 
-def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: threading.Event) -> StoredProgress | None:
+def read_after_barrier(
+    store: Store, topic: RawTopic, producer: Producer, stop: threading.Event
+) -> StoredProgress | None:
     """Return all progress that was committed before the call, or None if `stop` is set first.
 
     Mirrors of several sources share the topic, and one mirror's open transaction hides all later records. This function
@@ -118,7 +120,9 @@ def read_settled(store: Store, topic: RawTopic, producer: Producer, stop: thread
     with producer.transaction() as transaction:
         sent = [transaction.send(topic, None, key=BARRIER, partition=one) for one in range(topic.partition_count)]
     ends = {barrier.partition: barrier.offset + 1 for barrier in (one.result() for one in sent)}
-    return read_progress(topic, ends) if wait_until_visible(store, topic, ends, stop, SETTLE_SECONDS) else None
+    return (
+        read_progress(topic, ends) if wait_until_visible(store, topic, ends, stop, OPEN_TRANSACTION_SECONDS) else None
+    )
 
 
 def wait_until_visible(
@@ -135,7 +139,7 @@ def wait_until_visible(
                     f"an open transaction in topic {TOPIC!r} of the target has hidden this mirror's progress for "
                     f"{seconds:g} s: end that transaction, or wait for its timeout"
                 )
-            if stop.wait(SETTLE_POLL_SECONDS):
+            if stop.wait(VISIBILITY_POLL_SECONDS):
                 return False
     return True
 

@@ -185,7 +185,7 @@ class ClusterConnection:
         self.leader: LeaderInfo | None = None
         """The leader's most recent report."""
         self.in_doubt: dict[tuple[int, int], tuple[int, int]] = {}
-        """For `native.commit`: by producer id and epoch, the attempts and leader epoch of each unsettled commit."""
+        """For `native.commit`: by producer id and epoch, the attempts and leader epoch of each unresolved commit."""
         self._settings = settings
         hosts = [one.rpartition(":") for one in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]

@@ -40,9 +40,9 @@ QUERY: Final = b"query:"
 CHECKPOINT: Final = b"checkpoint"
 MAX_NAME_CHARACTERS: Final = 200
 """How much of a query's name is used in the names of its group and its topic, which are limited to 249 characters."""
-SETTLE_SECONDS: Final = 90.0
+OPEN_TRANSACTION_SECONDS: Final = 90.0
 """How long to wait for an open transaction. Apache Kafka aborts that of a killed process after 60 seconds."""
-SETTLE_POLL_SECONDS: Final = 0.02
+VISIBILITY_POLL_SECONDS: Final = 0.02
 
 
 _Name = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9._-]+\Z")]
@@ -138,11 +138,13 @@ def read_latest(store: Store, name: str) -> dict[bytes, bytes]:
         topic = store.topic(name, create=False)
     except UnknownTopicError:
         return {}
-    ends, deadline = topic.end_offsets(isolation_level="read_uncommitted"), time.monotonic() + SETTLE_SECONDS
+    ends, deadline = topic.end_offsets(isolation_level="read_uncommitted"), time.monotonic() + OPEN_TRANSACTION_SECONDS
     while any(end < ends.get(partition, 0) for partition, end in topic.end_offsets().items()):
         if time.monotonic() > deadline:
-            raise KafkaTimeoutError(f"topic {name!r} has had an open transaction for {SETTLE_SECONDS:g} s: try again")
-        time.sleep(SETTLE_POLL_SECONDS)
+            raise KafkaTimeoutError(
+                f"topic {name!r} has had an open transaction for {OPEN_TRANSACTION_SECONDS:g} s: try again"
+            )
+        time.sleep(VISIBILITY_POLL_SECONDS)
     values: dict[Any, bytes] = {}
     ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}
     for batch in read_ranges(topic, ranges):

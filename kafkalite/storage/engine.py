@@ -304,7 +304,7 @@ class Engine:
             with contextlib.suppress(StoreFailedError, StoreBusyError, OutcomeUnknownError):
                 self.flusher.wait(positions.tail, Deadline(LEFTOVERS_TIMEOUT))
 
-    def settle(self, timeout: float | None) -> None:
+    def resolve_in_doubt(self, timeout: float | None) -> None:
         """Return when every operation that this process has submitted is visible, or has failed."""
         deadline = Deadline(timeout)
         self.check_open()

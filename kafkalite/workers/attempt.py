@@ -78,7 +78,7 @@ class Worker(Owner, Protocol):
     """What `ConsumerWork` and `ShareWork` need of their process."""
 
     def finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
-        """Wait for running attempts, by default for all, and settle them."""
+        """Wait for running attempts, by default for all, and apply their outcomes."""
 
     def between_tasks(self) -> AbstractContextManager[None]:
         """Return the block in which to acquire records."""

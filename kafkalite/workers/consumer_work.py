@@ -115,7 +115,7 @@ class ConsumerWork:
             for partition in [one for one, due_ms in self._due_ms.items() if is_new or due_ms <= now_ms]:
                 del self._due_ms[partition]
                 if partition in self._to_refetch and partition in member.positions:
-                    member.settle(partition, member.positions[partition], is_consumed=False)
+                    member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
                 self._to_refetch.discard(partition)
                 member.paused.discard(partition)
 
@@ -181,13 +181,13 @@ class ConsumerWork:
         return False
 
     def _attempt(self, taken: _Taken) -> Attempt | None:
-        """Return the attempt at a record, or else settle it: it is not due yet, or gets no attempt."""
+        """Return the attempt at a record, or else release its partition: it is not due yet, or gets no attempt."""
         topic, number = taken.fetched.source.topic, taken.fetched.partition
         log_id = self._link.log_id(topic.name, number, topic.topic_id)
         offset = taken.offset
         known = self._histories.get(log_id) or self._link.ask(HistoryRequest(log_id, offset))
         if known is None:
-            self._settle(taken, is_finished=False)
+            self._release_partition(taken, is_finished=False)
             self._link.stop()
             return None
         if log_id not in self._histories:
@@ -262,11 +262,11 @@ class ConsumerWork:
 
     def accept(self, attempt: Attempt) -> None:
         """Confirm a record."""
-        self._settle(self._taken.pop(attempt), is_finished=True)
+        self._release_partition(self._taken.pop(attempt), is_finished=True)
 
     def put_back(self, attempt: Attempt) -> None:
         """Leave a record to the next worker, without counting the attempt."""
-        self._settle(self._taken.pop(attempt), is_finished=False)
+        self._release_partition(self._taken.pop(attempt), is_finished=False)
 
     def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
         """Deliver a record again after a delay."""
@@ -293,10 +293,10 @@ class ConsumerWork:
             and member.owned[taken.partition][0].topic_id == taken.fetched.source.topic.topic_id
         )
 
-    def _settle(self, taken: _Taken, *, is_finished: bool, keeps_mark: bool = False) -> None:
+    def _release_partition(self, taken: _Taken, *, is_finished: bool, keeps_mark: bool = False) -> None:
         member = self.group._checked_member()
         if self._is_current(taken):
-            member.settle(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
+            member.confirm_up_to(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
             if (self._has_suspects or not is_finished) and not keeps_mark:
                 self._unmark(taken, is_finished=is_finished)
         member.paused.discard(taken.partition)
@@ -304,7 +304,7 @@ class ConsumerWork:
 
     def _wait(self, taken: _Taken, due_ms: int, *, keeps_mark: bool = False) -> None:
         is_current = self._is_current(taken)
-        self._settle(taken, is_finished=False, keeps_mark=keeps_mark)
+        self._release_partition(taken, is_finished=False, keeps_mark=keeps_mark)
         if is_current:
             self.group._checked_member().paused.add(taken.partition)
             self._due_ms[taken.partition] = min(due_ms, clock.boot_ms() + RECHECK_MS)
@@ -346,4 +346,4 @@ class ConsumerWork:
                 link.words[LETTERS] += 1
                 link.log(logging.ERROR, f"{text}; sent to {target!r}{lines}")
                 is_finished = True
-        self._settle(taken, is_finished=is_finished)
+        self._release_partition(taken, is_finished=is_finished)

@@ -336,7 +336,7 @@ class WorkerProcess:
         else:
             self._work.maintain()
         if attempt is None:
-            self._settle_ended(POLL_SECONDS)
+            self._apply_outcomes(POLL_SECONDS)
             return not is_idle
         if attempt.turn and attempt.turn.is_alone:
             self.finish()
@@ -355,7 +355,7 @@ class WorkerProcess:
         self._calls += 1
         start(attempt)
         is_suspect = attempt.turn and attempt.turn.is_suspect  # if it ends at once, the next one need not be deferred
-        self._settle_ended(POLL_SECONDS if is_suspect else 0)
+        self._apply_outcomes(POLL_SECONDS if is_suspect else 0)
         return True
 
     @contextmanager
@@ -373,26 +373,26 @@ class WorkerProcess:
         if self._loop is not None and self._running:
             self._loop.call_soon_threadsafe(self._loop.call_soon, pause)  # a task begins in the loop's next turn
             while not reached.wait(POLL_SECONDS):
-                self._settle_ended(0)
+                self._apply_outcomes(0)
             self.finish(lambda one: one.outcome is Outcome.RECALLED)  # before it can be acquired again
         try:
             yield
         finally:
             done.set()
 
-    def _settle_ended(self, seconds: float) -> None:
-        """Settle the attempts that have ended. Wait at most this long for the first."""
+    def _apply_outcomes(self, seconds: float) -> None:
+        """Apply the outcomes of the attempts that have ended. Wait at most this long for the first."""
         with suppress(Empty):
             while self._running:
-                self._settle(background.get_within(self._ended, seconds))
+                self._apply_outcome(background.get_within(self._ended, seconds))
                 seconds = 0
 
     def finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
-        """Wait for running attempts, by default for all, and settle them."""
+        """Wait for running attempts, by default for all, and apply their outcomes."""
         while any(map(is_awaited, self._running)):
-            self._settle(self._ended.get())
+            self._apply_outcome(self._ended.get())
 
-    def _settle(self, attempt: Attempt) -> None:
+    def _apply_outcome(self, attempt: Attempt) -> None:
         self._running.remove(attempt)
         link, outcome = self._link, attempt.outcome
         if outcome is Outcome.ABANDONED:

@@ -50,7 +50,7 @@ def holding_write(store: Store) -> AbstractContextManager[None]:
     return pause.running(lambda: engine_of(store).decide(decide))
 
 
-def paused_after_settling(delivery: Delivery[Any]) -> AbstractContextManager[None]:
+def paused_after_outcome(delivery: Delivery[Any]) -> AbstractContextManager[None]:
     """Commit a lingering record in another thread, which pauses as soon as the delivery is done."""
     pause, pending = Pause(), delivery._pending
     pending.when_done(pause)

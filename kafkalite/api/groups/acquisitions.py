@@ -312,15 +312,15 @@ class Acquisitions:
             try:
                 self.member.exchange(exchange)
             finally:
-                self._settle(exchange)
+                self._apply_outcome(exchange)
         self._outage.end()
         return exchange
 
-    def _settle(self, exchange: Exchange) -> None:
+    def _apply_outcome(self, exchange: Exchange) -> None:
         """Apply the outcome of an exchange, which may have failed partway."""
         self.archived_count += exchange.archived_count
         with self._lock:
-            if not exchange.is_settled:
+            if not exchange.is_acknowledged:
                 for partition, earlier in exchange.acknowledgements.items():
                     self._pending[partition] = [*earlier, *self._pending.get(partition, ())]
             if exchange.has_lost_locks:

@@ -30,16 +30,16 @@ class Callbacks:
         finally:
             self._unfinished.discard(token)
 
-    def wait(self, deadline: Deadline, settling: Iterable[PendingBatch]) -> None:
+    def wait(self, deadline: Deadline, completing: Iterable[PendingBatch]) -> None:
         """Wait until the callbacks submitted so far have returned.
 
         Args:
             deadline: When to stop waiting.
-            settling: Batches that have an outcome, but may not have submitted their callbacks yet.
+            completing: Batches that have an outcome, but may not have submitted their callbacks yet.
 
         Raises:
             KafkaTimeoutError: A callback has not returned.
         """
         timed_out = self._thread is not None and not self._thread.finish(deadline.timeout())
-        if (timed_out and self._unfinished) or any(batch.has_callbacks for batch in settling):
+        if (timed_out and self._unfinished) or any(batch.has_callbacks for batch in completing):
             raise KafkaTimeoutError("a delivery's callback is still running: allow more time")

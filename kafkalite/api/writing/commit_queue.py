@@ -8,8 +8,8 @@ again is safe: a `Commit` is appended once.
 A local store is written by the threads that send or wait. A remote one is written by a thread of the queue, so that
 senders fill the next batches during a round trip, and timeouts hold while a broker does not answer.
 
-A batch is settled first and removed afterward, so other threads can see a queued batch whose delivery is done. Only
-`PendingBatch.is_settled` tells whether a record is still pending; being in the queue does not.
+A batch is completed first and removed afterward, so other threads can see a queued batch whose delivery is done. Only
+`PendingBatch.has_outcome` tells whether a record is still pending; being in the queue does not.
 """
 
 import threading
@@ -55,7 +55,7 @@ class CommitQueue:
         is_remote: bool = False,
     ) -> None:
         self.lock = threading.RLock()
-        self._bytes_added = self._bytes_settled = 0
+        self._bytes_added = self._bytes_completed = 0
         self.failed: list[PendingBatch] = []
         self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._writer = writer
@@ -83,10 +83,10 @@ class CommitQueue:
     @property
     def bytes(self) -> int:
         """Size of the batches whose outcome is not known."""
-        return self._bytes_added - self._bytes_settled
+        return self._bytes_added - self._bytes_completed
 
     def waiting(self) -> list[PendingBatch]:
-        """The queued batches, in order. The first ones may be settled already."""
+        """The queued batches, in order. The first ones may be completed already."""
         return list(self._batches)
 
     def commit_all(self, deadline: Deadline) -> KafkaliteError | None:
@@ -136,7 +136,7 @@ class CommitQueue:
         batches = set(self.waiting())
         error = self.commit_until(lambda: batches.isdisjoint(self.waiting()), deadline)
         queued = batches.intersection(self.waiting())
-        pending = sum(batch.count for batch in queued if not batch.is_settled)
+        pending = sum(batch.count for batch in queued if not batch.has_outcome)
         if pending:
             raise KafkaTimeoutError(
                 f"{pending} records were not committed in the time allowed, and may still be: allow more time, or fix "
@@ -174,14 +174,14 @@ class CommitQueue:
         except KafkaliteError as error:
             appended = [batch for batch in batches if batch.operation and batch.operation.is_done]
             if not 0 < len(appended) < len(batches):
-                return self._settle(batches, error)
+                return self._complete(batches, error)
             unflushed = self._commit(appended)  # the error is that of the others
-            return self._settle([batch for batch in batches if batch not in appended], error) or unflushed
+            return self._complete([batch for batch in batches if batch not in appended], error) or unflushed
         except BaseException as interrupt:
             unknown = interrupt.__cause__ if isinstance(interrupt.__cause__, OutcomeUnknownError) else None
-            self._settle([batch for batch in batches if batch.operation and batch.operation.is_done], unknown)
+            self._complete([batch for batch in batches if batch.operation and batch.operation.is_done], unknown)
             raise
-        return self._settle(batches, None)
+        return self._complete(batches, None)
 
     def _sealed(self, batch: PendingBatch) -> Commit:
         """Return the batch as an operation. Retries reuse it, so that it is appended only once."""
@@ -194,7 +194,7 @@ class CommitQueue:
         batch.operation = operation
         return operation
 
-    def _settle(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
+    def _complete(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
         """Complete the deliveries whose outcome is known. Return the error of the first batch that stays queued."""
         kept: KafkaliteError | None = None
         known: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
@@ -210,10 +210,10 @@ class CommitQueue:
                 batch.append = operation.appends[0] if error is None else batch.append  # with the broker's timestamp
         for batch, offsets, error in known:
             # Release the memory first: a caller who sees the outcome may send again immediately.
-            self._bytes_settled, batch.queued_size = self._bytes_settled + batch.queued_size, 0
-            if error is not None and batch not in self.failed:  # an interrupted batch is settled twice
+            self._bytes_completed, batch.queued_size = self._bytes_completed + batch.queued_size, 0
+            if error is not None and batch not in self.failed:  # an interrupted batch is completed twice
                 self._keep_failed(batch)
-            batch.settle(offsets, error)
+            batch.set_outcome(offsets, error)
         for batch, _, _ in known:  # last: `flush` returns when they are gone
             self._batches.remove(batch)
         if kept is not None:

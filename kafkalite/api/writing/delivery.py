@@ -194,7 +194,7 @@ class PendingBatch:
 
     __slots__ = (
         "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "error", "expires",
-        "has_callbacks", "has_headers", "is_done", "is_scheduled", "is_sealed", "is_settled", "log_id", "offsets",
+        "has_callbacks", "has_headers", "has_outcome", "is_done", "is_scheduled", "is_sealed", "log_id", "offsets",
         "operation", "partition", "queue", "queued_size", "rows", "size", "topic",
     )  # fmt: skip
 
@@ -218,7 +218,7 @@ class PendingBatch:
         self.operation: Commit | None = None
         self.is_sealed = False
         self.is_done = False
-        self.is_settled = False
+        self.has_outcome = False
         """Whether the outcome is known. Differs from `is_done` with `acks=0`, where a delivery does not wait for it."""
         self.has_callbacks = False
         self.offsets: Sequence[int] = ()
@@ -284,18 +284,18 @@ class PendingBatch:
             metadata.schedule_id = token.hex()
         return metadata
 
-    def settle(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
+    def set_outcome(self, offsets: Sequence[int] = (), error: BaseException | None = None) -> None:
         """Set the outcome, and run the functions that wait for it."""
         self.offsets = () if self.is_scheduled else offsets
         self.error = error
-        with _settling:
-            self.is_settled = self.is_done = True
+        with _outcome_lock:
+            self.has_outcome = self.is_done = True
             calls, self._calls = self._calls, None
         for call in calls or ():
             call()
 
     def when_done(self, call: Callable[[], None]) -> None:
-        with _settling:
+        with _outcome_lock:
             if not self.is_done:
                 self._calls = [*(self._calls or ()), call]
                 return
@@ -327,7 +327,7 @@ class PendingBatch:
         ]
 
 
-_settling = threading.RLock()
+_outcome_lock = threading.RLock()
 """Guards `is_done` and the list of functions to call. It is held for a few instructions, so one lock serves all
 batches.
 """
@@ -335,8 +335,8 @@ batches.
 
 def _new_lock() -> None:
     """Make a new lock in a forked child, since another thread of the parent may have held the old one."""
-    global _settling  # noqa: PLW0603  (one for a process, and this is a new process)
-    _settling = threading.RLock()
+    global _outcome_lock  # noqa: PLW0603  (one for a process, and this is a new process)
+    _outcome_lock = threading.RLock()
 
 
 lifecycle.at_fork(in_child=_new_lock)
@@ -386,7 +386,7 @@ class PendingGroup:
 
         def one_done() -> None:
             nonlocal left
-            with _settling:
+            with _outcome_lock:
                 left -= 1
                 is_last = left == 0
             if is_last:

@@ -199,7 +199,7 @@ class LocalMember:
 
     def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
         membership = self.membership
-        has_partitions = bool(membership.owned) or membership.is_settled
+        has_partitions = bool(membership.owned) or membership.is_reconciled
         if (ends is not None and has_partitions and self._assignment.is_at(ends)) or deadline.passed():
             return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling
         interest = self._assignment.interest(ends, membership.slot)
@@ -247,7 +247,7 @@ class LocalMember:
         file = self.membership.file  # a memory map, so the offset outlives this process
         return partial(setitem, file.words, file.at)
 
-    def settle(self, partition: int, position: int, *, is_consumed: bool) -> None:
+    def confirm_up_to(self, partition: int, position: int, *, is_consumed: bool) -> None:
         if is_consumed:
             self._assignment.positions[partition] = position
         else:

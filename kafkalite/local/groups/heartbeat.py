@@ -276,7 +276,7 @@ class HeartbeatService:
             return set()
         self.engine.decide(decide, timeout, waits=False, priority=Priority.DRAINING)
         for stepped in all_stepped:
-            stepped.settle(files)
+            stepped.deactivate_files(files)
         self.engine.wakeup.notify_groups(map(epoch_slot, groups))
         for member in list(self._members):
             if member.group_id in groups:

@@ -102,7 +102,7 @@ class Membership:
         """
         self.needs_refresh = False
         """Whether the group changed without changing this member's partitions, so that `refresh` must follow."""
-        self.is_settled = False
+        self.is_reconciled = False
         """Whether it had its whole target assignment at the last `sync`."""
         self._interrupt: Callable[[], Callable[[], None] | None] = lambda: None
         self._engine = engine
@@ -222,7 +222,7 @@ class Membership:
                 break
         member = group.members[self.member_id]
         self.epoch = member.epoch
-        self.is_settled = member.state is MemberState.STABLE and 0 < member.epoch == group.target_epoch
+        self.is_reconciled = member.state is MemberState.STABLE and 0 < member.epoch == group.target_epoch
         return member.assigned, member.revoking | (frozenset(self.owned) - member.owned)
 
     def _is_unchanged(self, epoch: int) -> bool:
@@ -357,7 +357,7 @@ class Membership:
             return [internal_logs.append_of(OFFSETS_LOG, stepped.records)] if stepped.records else []
 
         self._engine.decide(decide, waits=False)
-        stepped.settle(self._engine.member_files)
+        stepped.deactivate_files(self._engine.member_files)
         if stepped.is_changed:
             self._engine.wakeup.notify_groups([self._slot])
         self.record_deadline(found[0].next_deadline(), seen)

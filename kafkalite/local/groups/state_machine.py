@@ -130,8 +130,8 @@ class GroupStateMachine:
             return GroupState.EMPTY
         if self.target_epoch < self.epoch:
             return GroupState.ASSIGNING
-        is_settled = all(self._is_settled(member) for member in self.members.values())
-        return GroupState.STABLE if is_settled else GroupState.RECONCILING
+        is_reconciled = all(self._is_reconciled(member) for member in self.members.values())
+        return GroupState.STABLE if is_reconciled else GroupState.RECONCILING
 
     def owner(self, partition: int) -> str | None:
         """Return the member that owns a partition now, even if it must revoke it."""
@@ -174,7 +174,7 @@ class GroupStateMachine:
         recorded.
         """
         if not self._is_current:
-            self._pending_outputs, self._is_current = self._settle_all(now_ms), True
+            self._pending_outputs, self._is_current = self._reconcile_all(now_ms), True
         subject = getattr(event, "member_id", None)
         if subject is not None:
             self._refuse_unknown_member(subject, type(event))
@@ -219,7 +219,7 @@ class GroupStateMachine:
                 self.changed.add(member.member_id)
         if wanted != member.subscribed_topics or vote != self._vote():
             outputs += self._raise_epoch(now_ms)
-        return [*outputs, *self._settle_all(now_ms)]
+        return [*outputs, *self._reconcile_all(now_ms)]
 
     def _refuse_join(self, event: Join, former: ConsumerGroupMember | None) -> None:
         holder = self._instance(event.instance_id)
@@ -277,7 +277,7 @@ class GroupStateMachine:
         member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, MemberState.STABLE
         member.deadline_ms = now_ms + member.session_timeout_ms
         self.changed.add(member.member_id)
-        return self._settle_all(now_ms)
+        return self._reconcile_all(now_ms)
 
     def _owns(self, event: Owns, now_ms: int) -> list[Output]:
         member = self.members[event.member_id]
@@ -289,7 +289,7 @@ class GroupStateMachine:
         if not member.revoking:
             member.state, member.deadline_ms = MemberState.STABLE, None
         self.changed.add(member.member_id)
-        return self._settle_all(now_ms)
+        return self._reconcile_all(now_ms)
 
     def _refuse_claim(self, member: ConsumerGroupMember, event: Owns) -> None:
         if not member.previous_epoch <= event.epoch <= member.epoch:
@@ -320,7 +320,7 @@ class GroupStateMachine:
                 self.changed.add(member_id)
             self.target[member_id] = partitions
         self.changed.add("")
-        return self._settle_all(now_ms)
+        return self._reconcile_all(now_ms)
 
     def _topics_changed(self, event: TopicsChanged, now_ms: int) -> list[Output]:
         if not self.members:
@@ -338,7 +338,7 @@ class GroupStateMachine:
                 member.state, member.deadline_ms = MemberState.STABLE, None
             if member_id in self.target:
                 self.target[member_id] = target & event.existing
-        outputs = [*self._raise_epoch(now_ms), *self._settle_all(now_ms)]
+        outputs = [*self._raise_epoch(now_ms), *self._reconcile_all(now_ms)]
         notified = {output.member_id for output in outputs if isinstance(output, Assigned)}
         left = [self.members[member_id] for member_id in truncated if member_id not in notified]
         return outputs + [_assigned(member) for member in left if not member.is_away]
@@ -373,7 +373,7 @@ class GroupStateMachine:
         for member, why in removed:
             outputs.append(MemberRemoved(member.member_id, why, member.owned))
             self._forget(member)
-        return [*outputs, *self._raise_epoch(now_ms), *self._settle_all(now_ms)]
+        return [*outputs, *self._raise_epoch(now_ms), *self._reconcile_all(now_ms)]
 
     def _forget(self, member: ConsumerGroupMember) -> None:
         del self.members[member.member_id]
@@ -392,7 +392,7 @@ class GroupStateMachine:
     def _vote(self) -> str | None:
         return _vote(member.assignors for member in self.members.values())
 
-    def _settle_all(self, now_ms: int) -> list[Output]:
+    def _reconcile_all(self, now_ms: int) -> list[Output]:
         """Move every member as far toward its target as possible now.
 
         One pass is enough. No member's move frees partitions for another: a member owns what it revokes until `Owns`.
@@ -404,15 +404,15 @@ class GroupStateMachine:
         owners = {partition: one.member_id for one in self.members.values() for partition in one.owned}
         outputs: list[Output] = []
         for member in self.members.values():
-            if not member.is_away and self._settle(member, owners, now_ms):
+            if not member.is_away and self._reconcile(member, owners, now_ms):
                 outputs.append(_assigned(member))
                 self.changed.add(member.member_id)
         return outputs
 
-    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
+    def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         """Move one member a step; return whether it moved. A member without a target stays at epoch 0."""
         target = self.target.get(member.member_id)
-        if target is None or member.revoking or self._is_settled(member):
+        if target is None or member.revoking or self._is_reconciled(member):
             return False
         surplus = member.assigned - target
         if surplus:
@@ -428,7 +428,7 @@ class GroupStateMachine:
         member.epoch, member.assigned, member.state, member.deadline_ms = self.target_epoch, free, state, None
         return True
 
-    def _is_settled(self, member: ConsumerGroupMember) -> bool:
+    def _is_reconciled(self, member: ConsumerGroupMember) -> bool:
         """Return whether a member has reached its target."""
         if member.is_away:
             return True

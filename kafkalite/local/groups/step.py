@@ -46,7 +46,7 @@ class StepResult:
     gone: list[str] = field(default_factory=list)
     away: list[str] = field(default_factory=list)
 
-    def settle(self, files: MemberFiles) -> None:
+    def deactivate_files(self, files: MemberFiles) -> None:
         """Mark the files of these members as inactive after the commit, so that no process reads them anymore."""
         for member_id in [*self.gone, *self.away]:
             file = files.find(member_id)

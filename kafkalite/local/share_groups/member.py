@@ -253,7 +253,7 @@ class LocalShareMember:
             self._plan(exchange, step)
             if step.is_last or step.candidates or step.acknowledgements:
                 self._commit(step, exchange)
-            exchange.is_settled = True
+            exchange.is_acknowledged = True
             if step.taken:
                 self._read(step, exchange, max_bytes)
             if step.archiving:
@@ -293,7 +293,7 @@ class LocalShareMember:
             self._engine.commit(operation, self._timeout, waits=waits)
         finally:
             if operation.is_done and operation.error is None:
-                exchange.is_settled = True
+                exchange.is_acknowledged = True
                 for key, some in step.acknowledgements.items():
                     self._held.remove(key, some)
                 exchange.refused += [

@@ -133,7 +133,7 @@ class ShareResponse(Struct):
     throttle_time_ms: Int32 = 0
     failure: ErrorDetails | None = None
     member_id: String = ""
-    is_settled: Boolean = False
+    is_acknowledged: Boolean = False
     refused: Sequence[OffsetRange] = ()
     acquired: Sequence[AcquiredData] = ()
     archived_count: Int64 = 0

@@ -443,9 +443,9 @@ class KafkaMember:
         if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
             return False
         is_complete = ends.keys() <= self._original | self.owned.keys()
-        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_settled(ends)
+        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_rest_assigned(ends)
 
-    def _is_settled(self, ends: Iterable[PartitionKey]) -> bool:
+    def _is_rest_assigned(self, ends: Iterable[PartitionKey]) -> bool:
         """Return whether the other members have all partitions that this one has not started."""
         if not self._names:
             return True
@@ -491,7 +491,7 @@ class KafkaMember:
 
     # Positions
 
-    def settle(self, partition: PartitionKey, position: int, *, is_consumed: bool) -> None:
+    def confirm_up_to(self, partition: PartitionKey, position: int, *, is_consumed: bool) -> None:
         if is_consumed:
             self.positions[partition] = position
         else:

@@ -168,7 +168,7 @@ class KafkaShareMember:
             self._buffered = returned | self._buffered
         results = consumer.commit_sync(CALL_SECONDS) if sent else {}
         written = {(one.topic, one.partition) for one, error in results.items() if error is None}
-        exchange.is_settled = True
+        exchange.is_acknowledged = True
         exchange.refused += [one for one in sent if one[0] not in written]
         exchange.archived_count = sum(count for partition, count in archived.items() if partition in written)
 

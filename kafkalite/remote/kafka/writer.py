@@ -106,7 +106,7 @@ class _Client:
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
         self.is_fenced = False
-        self.settling = threading.Lock()
+        self.resolving = threading.Lock()
         self._batch_size: int = settings["batch_size"]
         self._limiting = threading.Lock()
 
@@ -230,12 +230,12 @@ class TransactionalClients:
         self._idle: list[_Client] = []
         self._lock = threading.Lock()
 
-    def settle(self, deadline: Deadline) -> None:
+    def resolve_in_doubt(self, deadline: Deadline) -> None:
         """End the connection's transactions whose commit timed out. Raises `KafkaTimeoutError`."""
         in_doubt, what = self._cluster.in_doubt, f"{self._cluster.name}: ending an earlier transaction"
         for client in list(in_doubt):
             if client.forks == lifecycle.forks:
-                with client.settling:
+                with client.resolving:
                     if client in in_doubt:
                         client.finish_commit(min(deadline.left(), TRANSACTION_TIMEOUT_MS / 1000), what)
                         in_doubt.remove(client)
@@ -243,7 +243,7 @@ class TransactionalClients:
     def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
         """Call `work` with a client that is ready for a transaction."""
         with self._lock if self._name is not None else threading.Lock():
-            self.settle(deadline)
+            self.resolve_in_doubt(deadline)
             try:
                 client = self._idle.pop()
             except IndexError:
@@ -377,8 +377,8 @@ class KafkaWriter:
             self._transactional.claim()
             self._has_claimed = True
 
-    def settle(self, timeout: float | None) -> None:
-        self._transactional.settle(Deadline(timeout))
+    def resolve_in_doubt(self, timeout: float | None) -> None:
+        self._transactional.resolve_in_doubt(Deadline(timeout))
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
         """A cluster checks offsets only when they are sent, which is at the commit."""

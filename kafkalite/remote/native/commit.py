@@ -165,7 +165,7 @@ class CommitWriter:
         if commit.error is not None:
             raise commit.error
 
-    def settle(self, timeout: float | None) -> None:
+    def resolve_in_doubt(self, timeout: float | None) -> None:
         """Fence the commits of this connection whose outcome is unknown."""
         retries = Retries(self._connection, timeout)
         while self._connection.in_doubt:

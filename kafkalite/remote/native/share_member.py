@@ -113,9 +113,9 @@ class ServerShareMember:
             self._lose_locks(exchange)
             if exchange.max_records:
                 self._join(deadline)
-        acknowledgements = [] if exchange.is_settled else _ranges(exchange)
+        acknowledgements = [] if exchange.is_acknowledged else _ranges(exchange)
         if self._link is None or not (acknowledgements or exchange.max_records or exchange.is_last):
-            exchange.is_settled = True
+            exchange.is_acknowledged = True
             return
         request = ShareRequest(
             action=ShareAction.EXCHANGE, group_id=self._group_id, member_id=self.member_id, is_last=exchange.is_last,
@@ -138,7 +138,7 @@ class ServerShareMember:
             raise failure
 
     def _apply(self, response: ShareResponse, exchange: Exchange, until_ms: int) -> None:
-        exchange.is_settled |= response.is_settled
+        exchange.is_acknowledged |= response.is_acknowledged
         exchange.archived_count += response.archived_count
         for one in response.refused:
             refused = Acknowledgement(one.first, one.last, AcknowledgeType(ACKNOWLEDGE_TYPES[one.type]))
@@ -153,8 +153,8 @@ class ServerShareMember:
     @staticmethod
     def _lose_locks(exchange: Exchange) -> None:
         exchange.has_lost_locks = True
-        if not exchange.is_settled:
-            exchange.is_settled = True
+        if not exchange.is_acknowledged:
+            exchange.is_acknowledged = True
             exchange.refused += [(name, one) for name, some in exchange.acknowledgements.items() for one in some]
 
     # Requests on any link

@@ -156,8 +156,8 @@ def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, m
         for (topic, number), one in exchange.refused
     ]
     return ShareResponse(
-        failure=failure, is_settled=exchange.is_settled, refused=refused, archived_count=exchange.archived_count,
-        acquired=[_encode(one) for one in exchange.acquired],
+        failure=failure, is_acknowledged=exchange.is_acknowledged, refused=refused,
+        archived_count=exchange.archived_count, acquired=[_encode(one) for one in exchange.acquired],
     )  # fmt: skip
 
 

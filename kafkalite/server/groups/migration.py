@@ -185,7 +185,7 @@ class Migration:
             return [Append(OFFSETS_LOG, internal_logs.batch_of([*stepped.records, deletion]))]
 
         self._engine.decide(decide, waits=False)
-        stepped.settle(files)
+        stepped.deactivate_files(files)
         return owned
 
     # Downgrade

@@ -131,7 +131,7 @@ class PendingCommit:
         start = old.offset if old is not None and belongs_to(old, topic) else 0
         return new.partition == partition and start <= offset < new.offset
 
-    def settle(self, operation: Operation, failure: KafkaliteError | None) -> None:
+    def record_outcome(self, operation: Operation, failure: KafkaliteError | None) -> None:
         """Record the outcome of the operation. `failure` is what the engine raised for the whole batch."""
         error = operation.error
         if operation.is_done and isinstance(error, KafkaliteError) and not isinstance(error, OutcomeUnknownError):
@@ -290,7 +290,7 @@ class Commits:
         except KafkaliteError as error:
             failure = error
         for commit, operation in zip(commits, operations, strict=True):
-            commit.settle(operation, failure)
+            commit.record_outcome(operation, failure)
         return [None] * len(requests)
 
     def _admit(self, commit: PendingCommit) -> bool:

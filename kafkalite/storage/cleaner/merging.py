@@ -155,7 +155,7 @@ def _small_batch(
 def _commits(
     rests: Iterator[tuple[BatchRow, RetainedBatch | None]], log_id: int, topic: TopicState, *, is_final: bool
 ) -> Iterator[tuple[list[Copy], int]]:
-    """Yield the copies for each commit, and the offset up to which they settle the log. The batches of an incomplete
+    """Yield the copies for each commit, and the offset up to which the log is merged. The batches of an incomplete
     last copy wait for more, unless this `is_final`.
     """
     new_run = partial(

@@ -210,7 +210,7 @@ def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = Fals
         end = min(end, segment.number_of(engine.index.positions().published))
     changed_logs.update(engine)  # now all batches of the segments before `end` are counted
     with engine.reading, engine.snapshot() as transaction:
-        if not is_short and index.get(transaction, ledger.SETTLED) == _state(engine, transaction, end):
+        if not is_short and index.get(transaction, ledger.NOTHING_TO_FREE) == _state(engine, transaction, end):
             return FreedSpace()
     usage, is_complete, postponed = usage_before(engine, end), True, set[int]()
     if not engine.is_following:
@@ -238,14 +238,14 @@ def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = Fals
             if dead := dead - retained:
                 space = _free(engine, {number: sizes[number] for number in sorted(dead)}, retained)
 
-    def settle(transaction: lmdb.Transaction) -> None:
+    def record_nothing_to_free(transaction: lmdb.Transaction) -> None:
         if index.next_log(transaction, ledger.CHANGED, 0) is None:  # else the usage may be outdated already
-            transaction.put(ledger.SETTLED, _state(engine, transaction, end))
+            transaction.put(ledger.NOTHING_TO_FREE, _state(engine, transaction, end))
 
     space = space._replace(can_evict=bool(retained or postponed))
     if is_complete and not space.can_evict and not space.blocked:
         with contextlib.suppress(StoreFullError):
-            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, settle)
+            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, record_nothing_to_free)
     return space
 
 

@@ -39,7 +39,7 @@ TABLES: Final = tuple(bytes((number,)) for number in range(14, 20))
 CHANGED, TOTALS, DUE, SHARES, LIVE, MEMOS = TABLES
 LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, index.LOGS, index.CLEAN)
 """The other tables whose rows belong to a log. Its id is the first field of the key."""
-SETTLED: Final = MEMOS + b"space"
+NOTHING_TO_FREE: Final = MEMOS + b"space"
 """The state of the journal in which no segment was left to free. A copy deletes it."""
 MERGED: Final = MEMOS + b"merged"
 """The last segment that a full store has examined for small batches. A change of a topic deletes it."""
@@ -199,7 +199,7 @@ def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable
     count(transaction, log_id, sorted(new))
     set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
     rows = [(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset), row.encode()) for row in new]
-    index.put_rows(transaction, [*rows, (SETTLED, None), *mark(transaction, log_id)])
+    index.put_rows(transaction, [*rows, (NOTHING_TO_FREE, None), *mark(transaction, log_id)])
 
 
 def problems(batches: Iterable[tuple[int, Iterable[BatchRow]]], ledger: dict[bytes, bytes]) -> Iterator[str]:

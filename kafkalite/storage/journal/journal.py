@@ -130,11 +130,11 @@ class Journal:
         modified_ns = disk.modified_ns(directory.fd)
         if (number, modified_ns) == self._linked:
             return
-        is_settled = abs(clock.wall_ns() - modified_ns) > (TICK_NS if modified_ns % 10**9 else COARSE_TICK_NS)
+        is_tick_over = abs(clock.wall_ns() - modified_ns) > (TICK_NS if modified_ns % 10**9 else COARSE_TICK_NS)
         named = disk.entry_identity(root.verified().fd, name := segment.file_name(number))
         if named is None or named != disk.identity((_held := self._file(number))[0]):
             raise StoreGoneError(f"{root.path / name} was deleted or replaced, with its records: {HOW_TO_RECOVER}")
-        if is_settled:
+        if is_tick_over:
             self._linked = number, modified_ns
 
     def write_again(self, start: int, end: int) -> None:

@@ -121,7 +121,7 @@ def _wrap_future(done: "Future[T]") -> "asyncio.Future[T]":
     return known
 
 
-async def settled(done: "Future[T]") -> T:
+async def shielded_outcome(done: "Future[T]") -> T:
     """Like `outcome`, but defer a cancellation until the work completes. Any error becomes its cause."""
     cancelled: asyncio.CancelledError | None = None
     known = _wrap_future(done)

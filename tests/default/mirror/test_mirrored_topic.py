@@ -206,7 +206,7 @@ def test_progress_that_an_open_transaction_hides_is_waited_for(
     first.run()
     (transaction,) = opened
     with monkeypatch.context() as patch:
-        patch.setattr(progress, "SETTLE_SECONDS", -1.0)
+        patch.setattr(progress, "OPEN_TRANSACTION_SECONDS", -1.0)
         with pytest.raises(kafkalite.KafkaTimeoutError, match="open transaction"):
             run(shop, copy)
     again = Mirror(shop.path, copy.path)

@@ -124,7 +124,7 @@ def test_another_mirror_starts_at_the_same_moment(
     gateway: Gateway, center: Store, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     a, b = gateway("a", partitions=3), gateway("b", partitions=2, retention_ms=10**9)
-    owner, name = (mirror.MirroredTopic, "_source_settings") if step == "create" else (mirror, "read_settled")
+    owner, name = (mirror.MirroredTopic, "_source_settings") if step == "create" else (mirror, "read_after_barrier")
     real = getattr(owner, name)
 
     def call(*arguments: Any) -> Any:

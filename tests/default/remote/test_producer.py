@@ -4,7 +4,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import DeliveryError, RecordTooLargeError
-from tests.kit.races import paused_after_settling
+from tests.kit.races import paused_after_outcome
 
 
 @pytest.mark.slow
@@ -35,7 +35,7 @@ def test_flush_does_not_report_an_acknowledged_record_as_pending(plain: kafkalit
     """The client counts a record until its delivery report has returned."""
     with plain.producer(linger_ms=100_000) as producer:
         delivery = producer.send(plain.topic("t"), b"x")
-        with paused_after_settling(delivery):
+        with paused_after_outcome(delivery):
             assert delivery.result(0).offset == 0
             producer.flush(0)
 

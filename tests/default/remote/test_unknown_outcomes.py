@@ -1,4 +1,4 @@
-"""A commit that timed out may still be stored. Nothing continues until the store has settled it."""
+"""A commit that timed out may still be stored. Nothing continues until the store has resolved it."""
 
 import asyncio
 import contextlib
@@ -255,7 +255,7 @@ def test_an_append_that_the_server_could_not_flush_has_an_unknown_outcome(
 
 
 @pytest.mark.parametrize("is_retried", [False, True])
-def test_a_deposed_leader_cannot_settle_what_was_sent_to_its_successor(
+def test_a_deposed_leader_cannot_resolve_what_was_sent_to_its_successor(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: Any, is_retried: bool
 ) -> None:
     commit = Commit([append(topic, b"x")])
@@ -263,7 +263,7 @@ def test_a_deposed_leader_cannot_settle_what_was_sent_to_its_successor(
     if not is_retried:
         writer._mark_in_doubt([writer._flights[commit]], "no response")
     with no_retries(), pytest.raises(KafkaTimeoutError, match="has been deposed"):
-        writer.commit_all([commit], TIMEOUT) if is_retried else writer.settle(TIMEOUT)
+        writer.commit_all([commit], TIMEOUT) if is_retried else writer.resolve_in_doubt(TIMEOUT)
     assert values(store) == []
 
 

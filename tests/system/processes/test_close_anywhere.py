@@ -101,7 +101,7 @@ def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool
 @pytest.mark.parametrize(
     ("program", "function"),
     [
-        (iterate, "ConsumerGroup._settle"),
+        (iterate, "ConsumerGroup._store_position"),
         (iterate, "MemberFiles.create"),
         (iterate, "ProcessLock.holding"),
         (copy, "ConsumerGroup._take"),

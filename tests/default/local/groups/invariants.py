@@ -35,10 +35,10 @@ def _problems(group: GroupStateMachine, member: ConsumerGroupMember) -> Iterable
     if target is None and (member.assigned or member.epoch > 0):
         yield f"{name}: at epoch {member.epoch} with {sorted(member.assigned)}, and has no target"
     if target is not None and member.phase is not MemberPhase.UNREVOKED:
-        yield from _unsettled(group, member, target)
+        yield from _unreconciled(group, member, target)
 
 
-def _unsettled(group: GroupStateMachine, member: ConsumerGroupMember, target: Partitions) -> Iterable[str]:
+def _unreconciled(group: GroupStateMachine, member: ConsumerGroupMember, target: Partitions) -> Iterable[str]:
     """Yield the ways in which a member could have advanced but did not."""
     missing = target - member.assigned
     if member.assigned - target:

@@ -646,11 +646,11 @@ def test_late_step_does_not_discard_progress_in_a_returned_partition(store: Stor
     """A thread may stand still between its commit and what it does behind it."""
     topic = filled(store, 5, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        with patch.object(StepResult, "settle", autospec=True) as late, store.consumer_group("g", topic):
+        with patch.object(StepResult, "deactivate_files", autospec=True) as late, store.consumer_group("g", topic):
             pass
         assert len(list(group.records(max_records=10))) == 10
         for call in late.call_args_list:
-            StepResult.settle(*call.args)
+            StepResult.deactivate_files(*call.args)
     with store.consumer_group("g", topic) as group:
         assert list(group.records()) == []
 

@@ -69,10 +69,10 @@ def test_every_event_is_in_the_table_for_every_phase_or_is_refused() -> None:
 
 def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
     class Hasty(GroupStateMachine):
-        def _settle_all(self, now_ms: int) -> list[Output]:
+        def _reconcile_all(self, now_ms: int) -> list[Output]:
             for member in self.members.values():
                 member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
-            return super()._settle_all(now_ms)
+            return super()._reconcile_all(now_ms)
 
     group = group_of(a=parts(1), b=parts())
     retarget(group, a=parts(), b=parts(1))

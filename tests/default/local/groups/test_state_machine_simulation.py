@@ -29,15 +29,15 @@ def test_target_computed_before_an_unnoticed_topic_deletion_is_installed() -> No
 class TakesBeforeRelease(GroupStateMachine):
     """What the target says is taken, whoever has it."""
 
-    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
-        return super()._settle(member, {}, now_ms)
+    def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
+        return super()._reconcile(member, {}, now_ms)
 
 
 class ForgetsToRevoke(GroupStateMachine):
     """What is not in the target is dropped, and the member not asked."""
 
-    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
-        did = super()._settle(member, owners, now_ms)
+    def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
+        did = super()._reconcile(member, owners, now_ms)
         if member.revoking:
             member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
         return did
@@ -46,8 +46,8 @@ class ForgetsToRevoke(GroupStateMachine):
 class StopsTheWorld(GroupStateMachine):
     """The eager protocol: everything is given up before anything is taken."""
 
-    def _settle(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
-        did = super()._settle(member, owners, now_ms)
+    def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
+        did = super()._reconcile(member, owners, now_ms)
         if did and member.revoking:
             member.revoking, member.assigned = member.owned, NONE
         return did

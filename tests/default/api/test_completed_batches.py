@@ -14,7 +14,7 @@ from kafkalite import Delivery, KafkaTimeoutError, aio
 from kafkalite.errors import DeliveryError, UnknownTopicError
 from kafkalite.system import disk
 from tests.conftest import OpenStore
-from tests.kit.races import PATIENCE_S, Pause, paused_after_settling
+from tests.kit.races import PATIENCE_S, Pause, paused_after_outcome
 
 HOUR_MS = 3_600_000
 
@@ -39,14 +39,14 @@ def test_an_acknowledged_record_causes_no_timeout(
 ) -> None:
     with store.producer(linger_ms=HOUR_MS, delivery_timeout_ms=1, max_block_ms=0) as producer:
         delivery = producer.send(store.topic("t"), b"x")
-        with paused_after_settling(delivery):
+        with paused_after_outcome(delivery):
             assert delivery.result(0).offset == 0
             call(producer)
 
 
 def test_closing_the_store_accepts_an_acknowledged_record(store: kafkalite.Store) -> None:
     delivery = store.producer(linger_ms=HOUR_MS, delivery_timeout_ms=1).send(store.topic("t"), b"x")
-    with paused_after_settling(delivery):
+    with paused_after_outcome(delivery):
         store.close()
 
 
@@ -54,7 +54,7 @@ def test_close_reports_the_error_of_a_failed_record_instead_of_a_timeout(store: 
     producer = store.producer(linger_ms=HOUR_MS, delivery_timeout_ms=1)
     delivery = producer.send(store.topic("t"), b"x")
     store.delete_topic("t")
-    with paused_after_settling(delivery), pytest.raises(DeliveryError) as raised:
+    with paused_after_outcome(delivery), pytest.raises(DeliveryError) as raised:
         producer.close()
     assert [type(error) for _, error in raised.value.failures] == [UnknownTopicError]
 
@@ -62,14 +62,14 @@ def test_close_reports_the_error_of_a_failed_record_instead_of_a_timeout(store: 
 def test_an_acknowledged_record_does_not_count_toward_buffer_memory(store: kafkalite.Store) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=HOUR_MS, batch_size=10_000, buffer_memory=1024, max_block_ms=0) as producer:
-        with paused_after_settling(producer.send(topic, bytes(2000))):
+        with paused_after_outcome(producer.send(topic, bytes(2000))):
             second = producer.send(topic, b"x")
         assert second.result().offset == 1
 
 
 def test_a_timeout_counts_only_the_records_without_an_outcome(store: kafkalite.Store) -> None:
     topic = store.topic("t")
-    with store.producer(linger_ms=HOUR_MS) as producer, paused_after_settling(producer.send(topic, b"acknowledged")):
+    with store.producer(linger_ms=HOUR_MS) as producer, paused_after_outcome(producer.send(topic, b"acknowledged")):
         producer.send(topic, b"pending")
         with pytest.raises(KafkaTimeoutError, match=r"^1 records were not committed"):
             producer.flush(0)
@@ -98,7 +98,7 @@ def test_flush_does_not_return_before_the_callback_of_an_acknowledged_record(sto
     called: list[Delivery[Any]] = []
     with store.producer(linger_ms=HOUR_MS) as producer:
         delivery = producer.send(store.topic("t"), b"x")
-        paused = paused_after_settling(delivery)
+        paused = paused_after_outcome(delivery)
         delivery.add_done_callback(called.append)
         with paused, pytest.raises(KafkaTimeoutError, match="callback"):
             producer.flush(0)
