@@ -107,8 +107,8 @@ class Leader:
         self.progress_at = 0.0
         """When the last commit began, or a follower last advanced."""
         self._floor = (0.0, 0)
-        self.reserve_bytes = 0
-        """During `reserve`, the size that the followers are asked for."""
+        self.requested_segment_bytes = 0
+        """During `request_segment`, the size that the followers are asked for."""
         self.poll = poll
         """Wakes the node's polling thread."""
         self.changed = threading.Condition()
@@ -140,12 +140,12 @@ class Leader:
                 f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
             )
 
-    def reserve(self, sizes: Sequence[int]) -> int:
+    def request_segment(self, sizes: Sequence[int]) -> int:
         """See `Leadership`. A commit that no follower can store would keep every later epoch from opening."""
         with self.changed:
             followers = {one: one.connection for one in self.peers if one.copy in self.record.in_sync and one.is_live}
             for size in sizes:
-                self.reserve_bytes, self.rules.round = size, (began := self.rules.round + 1)
+                self.requested_segment_bytes, self.rules.round = size, (began := self.rules.round + 1)
                 self.changed.notify_all()
 
                 while not any(answers := [peer.state != FULL for peer in followers if peer.round >= began]):
@@ -154,7 +154,7 @@ class Leader:
                         break
                     self.changed.wait(HEARTBEAT_SECONDS)  # a follower may have to clean first
                     self._watchdog.record_progress()
-                self.reserve_bytes = 0
+                self.requested_segment_bytes = 0
                 self.check()
                 if any(answers) or not answers:  # `confirm` deals with followers that fail
                     return size
@@ -578,7 +578,7 @@ class _Peer:
                 rules.end.position,
                 rules.published.position,
                 rules.round,
-                leader.reserve_bytes,
+                leader.requested_segment_bytes,
             )
         epoch, at = leader.record.epoch, self.acknowledged
         if at < end:

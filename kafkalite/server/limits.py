@@ -134,7 +134,7 @@ def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
     return _FIELDS[kind]
 
 
-RESERVED_DESCRIPTORS: Final = MAX_MAPS + 64
+STORE_DESCRIPTORS: Final = MAX_MAPS + 64
 """Descriptors that peers cannot use up: for mapped segments, the store's other files, and the application."""
 MACOS_OPEN_FILES: Final = 256
 """The default limit on macOS. It would leave room for only 24 connections."""
@@ -153,5 +153,5 @@ def descriptors() -> Descriptors:
     """Divide the process's limit of open files (`ulimit -n`), after raising macOS's default if that is allowed."""
     if disk.open_file_limit() == MACOS_OPEN_FILES:
         disk.raise_open_file_limit()
-    eighth = max(4, (disk.open_file_limit() - RESERVED_DESCRIPTORS) // 8)
+    eighth = max(4, (disk.open_file_limit() - STORE_DESCRIPTORS) // 8)
     return Descriptors(5 * eighth, 2 * eighth, eighth)

@@ -105,7 +105,7 @@ class RequestStream(asyncio.BufferedProtocol):
         self._connected_at = self._waits_since = self._loop.time()
         self._unsent_bytes = 0
         """What `_write_buffer_size` was when the peer's progress was last recorded."""
-        self._reserved_bytes = 0
+        self._budgeted_bytes = 0
         self._handled_bytes = 0
         """Size of the request that the task is working on."""
         self._is_full = False
@@ -238,16 +238,16 @@ class RequestStream(asyncio.BufferedProtocol):
         self._wake()
 
     @contextlib.contextmanager
-    def reserving(self, size: int) -> Iterator[int]:
-        """Reserve memory for a response during the block. Yield how many of `size` bytes are available."""
+    def response_budget(self, size: int) -> Iterator[int]:
+        """Set memory aside for a response during the block. Yield how many of `size` bytes are available."""
         if size > SMALL_BYTES:
             size = max(SMALL_BYTES, min(size, self._buffers.free_bytes() // 2))
-            self._reserved_bytes = size
+            self._budgeted_bytes = size
             self._buffers.add(self)
         try:
             yield size
         finally:
-            self._reserved_bytes = 0
+            self._budgeted_bytes = 0
 
     def keep_open(self, seconds: float) -> None:
         """Do not count the peer as idle for this long."""
@@ -263,7 +263,7 @@ class RequestStream(asyncio.BufferedProtocol):
         size = len(self._buffer)
         receiving = min(self._needed, 2 * size) if self._filled == size else size
         sending = 0 if self.transport.is_closing() else self._write_buffer_size()
-        working = self._handled_bytes + self._reserved_bytes
+        working = self._handled_bytes + self._budgeted_bytes
         return working + (0 if self.is_ended else receiving + self._waiting_bytes) + sending
 
     def is_transferring(self) -> bool:

@@ -465,7 +465,7 @@ class Committer:
             raise NeedsSpace(needed, operation)
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.reserve([size, segment.least_size(needed)] if operation.priority else [size])
+            size = self.leadership.request_segment([size, segment.least_size(needed)] if operation.priority else [size])
             if not size:
                 raise NeedsSpaceOnFollowers(needed, operation)
         try:

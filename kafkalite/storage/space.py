@@ -147,7 +147,7 @@ class Space:
         if (held := disk.path_size(place.reserve)) < size:
             file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
             with disk.translated(f"cannot write {place.reserve}"):
-                disk.reserve(file.fd, held, size)
+                disk.preallocate(file.fd, held, size)
 
     def release(self, size: int) -> bool:
         """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""

@@ -298,10 +298,10 @@ def erase(fd: int, start: int, end: int) -> bool:
     return changed
 
 
-def reserve(fd: int, start: int, end: int) -> None:
+def preallocate(fd: int, start: int, end: int) -> None:
     """Allocate disk space for [start, end) without writing it. It reads as zeros."""
-    step("reserve")
-    if not native.reserve(fd, start, end):
+    step("preallocate")
+    if not native.preallocate(fd, start, end):
         fill_with_zeros(fd, start, end)
 
 

@@ -84,7 +84,7 @@ class Platform(Protocol):
 
     def flush_directory(self, directory: int, /) -> None: ...
 
-    def reserve(self, fd: int, start: int, end: int, /) -> bool:
+    def preallocate(self, fd: int, start: int, end: int, /) -> bool:
         """Allocate a range that reads as zeros, or return False if the caller has to write them."""
 
     def punch_hole(self, fd: int, start: int, end: int, /) -> bool:

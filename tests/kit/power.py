@@ -177,7 +177,7 @@ def _change(data: bytearray, change: Change, durable: int = 0) -> tuple[int, int
     data.extend(bytes(max(0, end - len(data))))
     if change.kind == "write":
         data[start:end] = change.data
-    elif change.kind == "reserve" or (start >= durable and data.count(0, start, end) == change.size):
+    elif change.kind == "preallocate" or (start >= durable and data.count(0, start, end) == change.size):
         return start, start
     else:
         data[start:end] = bytes(change.size)
@@ -441,10 +441,10 @@ class Machine:
             self._note(fd, Change("zeros", position=start, size=end - start))
             return done
 
-    def _reserve(self, fd: int, start: int, end: int) -> None:
+    def _preallocate(self, fd: int, start: int, end: int) -> None:
         with self._lock:
-            self._real["reserve"](fd, start, end)
-            self._note(fd, Change("reserve", position=start, size=end - start))
+            self._real["preallocate"](fd, start, end)
+            self._note(fd, Change("preallocate", position=start, size=end - start))
 
     def _truncate(self, fd: int, size: int) -> None:
         with self._lock:
@@ -500,8 +500,8 @@ class Machine:
 
 
 _CHANGING: Final = (
-    "open_file", "write", "fill_with_zeros", "punch_hole", "reserve", "truncate", "flush", "flush_directory", "rename",
-    "unlink", "make_directory",
+    "open_file", "write", "fill_with_zeros", "punch_hole", "preallocate", "truncate", "flush", "flush_directory",
+    "rename", "unlink", "make_directory",
 )  # fmt: skip
 
 

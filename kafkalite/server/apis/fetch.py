@@ -103,7 +103,9 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
 
 
 async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
-    with call.stream.reserving(min(request.max_bytes, MAX_RESPONSE_BYTES, _requested_bytes(request))) as max_bytes:
+    with call.stream.response_budget(
+        min(request.max_bytes, MAX_RESPONSE_BYTES, _requested_bytes(request))
+    ) as max_bytes:
         return await call.run(_read, request, call, max_bytes)
 
 

@@ -181,7 +181,7 @@ async def _acquire(request: ShareFetchRequest, session: ShareSession, call: Call
     while True:
         await call.broker.until_readable()
         since = call.broker.engine.positions()
-        with call.stream.reserving(max_bytes) as size:
+        with call.stream.response_budget(max_bytes) as size:
             found: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
         if call.stream.is_ended and session.stream is call.stream:  # otherwise the client has reconnected
             await call.broker.share_groups.end(session)

@@ -31,7 +31,7 @@ class Peer(Protocol):
     is_worker: bool
 
 
-class _Reservation(NamedTuple):
+class _Admitted(NamedTuple):
     peer: Peer
     size: int
 
@@ -50,7 +50,7 @@ class Admission:
         self._is_member = is_member
         self._evict = evict
         self._max_members = min(max_members, MAX_MEMBERS)
-        self._held: dict[MemberKey, _Reservation] = {}
+        self._held: dict[MemberKey, _Admitted] = {}
 
     def admit(self, key: MemberKey, peer: Peer | None, size: int = 0) -> None:
         """Account `size` bytes to a member, replacing its previous size. Raises `RefusalError` if there is no room."""
@@ -69,7 +69,7 @@ class Admission:
                 f"the server is full: it holds {self._max_members} group members with {MAX_MEMBER_BYTES} bytes at "
                 "most. Close some, or raise its limit of open files (ulimit -n)",
             )
-        self._held[key] = _Reservation(peer, size)
+        self._held[key] = _Admitted(peer, size)
 
     def peer(self, key: MemberKey) -> Peer | None:
         """Return the connection that a member is accounted to."""

@@ -337,7 +337,7 @@ class _Copier:
             if not ends_journal:
                 disk.truncate(fd, at + size)
             elif part.end < size:
-                (disk.fill_with_zeros if is_filled else disk.reserve)(fd, at + part.end, at + size)
+                (disk.fill_with_zeros if is_filled else disk.preallocate)(fd, at + part.end, at + size)
             # The source's header may have gained a link since the snapshot.
             disk.write(fd, [part.header.encode(), part.header.encode_link()], at, segment.HEADER_SIZE)
             disk.flush(fd)

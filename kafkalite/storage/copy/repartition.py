@@ -1,7 +1,7 @@
 """Repartition: copy a topic's records by key into a new topic, which then takes its name. No other process may run.
 
     1  refuse, if a group, a transaction, a query or a scheduled record depends on the old offsets or partitions
-    2  reserve the ids of the new logs, which start above every old end offset
+    2  allocate the ids of the new logs, which start above every old end offset
     3  copy the records, the key index and the scheduled records
     4  in one commit, give the name to the new topic, and move each group to the end of the new partitions
 
@@ -154,7 +154,7 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
         _refuse_scheduled(engine, old, partitions)
         groups = _Groups(engine, old, sources)
         try:
-            new, fact = _reserve(engine, old, partitions, max(source.end for source in sources) + 1)
+            new, fact = _allocate_logs(engine, old, partitions, max(source.end for source in sources) + 1)
             _copy_records(_Target(engine, old, new), sources, progress or (lambda *_: None))
             _build_key_index(engine, new)
             for rows in _scheduled(engine, old):
@@ -330,8 +330,8 @@ def _states(engine: Engine, log_id: int, prefix: bytes = b"") -> Iterator[object
 # Writing
 
 
-def _reserve(engine: Engine, old: TopicState, partitions: int, start: int) -> tuple[TopicState, catalog.Fact]:
-    """Reserve logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
+def _allocate_logs(engine: Engine, old: TopicState, partitions: int, start: int) -> tuple[TopicState, catalog.Fact]:
+    """Allocate logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
     first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
     appends = [Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]

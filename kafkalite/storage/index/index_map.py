@@ -54,7 +54,7 @@ class IndexMap:
         if read_only or (create and disk.path_identity(path)):  # LMDB itself would open whatever has this name
             disk.close(disk.open_file(path, write=not read_only))
         if not read_only:
-            _reserve_lock_file(path)
+            _preallocate_lock_file(path)
         if not (read_only or create):
             self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
@@ -137,7 +137,7 @@ class IndexMap:
         """Extend the file by allocated bytes, and map exactly all of it. Otherwise like `enlarge`."""
         if more and self._file is not None:
             with disk.translated(f"cannot extend {self._path}"):
-                disk.reserve(self._file.fd, disk.file_size(self._file.fd), self.length() + more)
+                disk.preallocate(self._file.fd, disk.file_size(self._file.fd), self.length() + more)
         self._lock.holding(LOCK_TIMEOUT, lambda: self._resize(self.length()))
 
     def _enlarge(self) -> None:
@@ -187,7 +187,7 @@ def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
         return bool(copy.env.info()["last_txnid"] == number and copy.env.stat()["entries"] == env.stat()["entries"])
 
 
-def _reserve_lock_file(index: Path) -> None:
+def _preallocate_lock_file(index: Path) -> None:
     """Write LMDB's lock file in full. LMDB would make it sparse and write it through a map, which kills the process
     when the disk is full.
     """

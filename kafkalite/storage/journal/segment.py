@@ -335,7 +335,7 @@ class DirectorySegments:
         try:
             fd, _, _held = self._open(number, write=True, create=True)
             with disk.translated(f"cannot prepare {self.path(number)} ({size} bytes)"):
-                (disk.fill_with_zeros if zeros else disk.reserve)(fd, 0, size)
+                (disk.fill_with_zeros if zeros else disk.preallocate)(fd, 0, size)
                 disk.flush(fd)
         except StoreFullError:
             self.remove([number])
@@ -499,7 +499,7 @@ class SingleFileSegments:
                     disk.flush(file.fd)
                 if not zeros and start + UNIT < length:
                     _zero(file.fd, start, min(end, length))
-                (disk.fill_with_zeros if zeros else disk.reserve)(file.fd, start + HEADER_SIZE, end)
+                (disk.fill_with_zeros if zeros else disk.preallocate)(file.fd, start + HEADER_SIZE, end)
                 disk.flush(file.fd)
         except StoreFullError:
             if end > length:  # nothing has ever mapped this part

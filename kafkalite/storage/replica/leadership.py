@@ -24,7 +24,7 @@ class Leadership(Protocol):
     def check(self) -> None:
         """Raise `NotLeaderError` or `NotEnoughReplicasError` before anything is written."""
 
-    def reserve(self, sizes: Sequence[int]) -> int:
+    def request_segment(self, sizes: Sequence[int]) -> int:
         """Return the first of these sizes of the next segment that a follower has room for, or else 0.
 
         Raises as `check`.
@@ -59,7 +59,7 @@ class NotLeader:
         )
         raise NotLeaderError(f"{self._place} is a replica, which is read-only for this process: {where}")
 
-    def reserve(self, sizes: Sequence[int]) -> int:
+    def request_segment(self, sizes: Sequence[int]) -> int:
         raise AssertionError(f"an append that needs a segment of {sizes} bytes was not refused")
 
     def confirm(self, end: int, chain: int) -> None:

@@ -120,7 +120,7 @@ def flush(fd: int) -> None:
 flush_directory = flush
 
 
-def reserve(fd: int, start: int, end: int) -> bool:
+def preallocate(fd: int, start: int, end: int) -> bool:
     """Space can be allocated only at the end of a file, and that does not change the file's size."""
     if start != posix.file_size(fd):
         return False

@@ -50,7 +50,7 @@ boot_ns = functools.partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 # Files
 
 
-def reserve(fd: int, start: int, end: int) -> bool:
+def preallocate(fd: int, start: int, end: int) -> bool:
     os.posix_fallocate(fd, start, end - start)
     return True
 

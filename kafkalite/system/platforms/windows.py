@@ -251,7 +251,7 @@ def _flush_and_close(handle: int) -> None:
         _close(handle)
 
 
-def reserve(_fd: int, _start: int, _end: int) -> bool:
+def preallocate(_fd: int, _start: int, _end: int) -> bool:
     """Extending a sparse file allocates nothing."""
     return False
 
@@ -449,7 +449,7 @@ def at_fork(**_: Callable[[], object]) -> None:
 
 
 def open_file_limit() -> int:
-    """`select` takes 512 sockets. Files do not count, so this includes a server's reserve for them."""
+    """`select` takes 512 sockets. Files do not count, so this includes a server's allowance for them."""
     return 960
 
 

@@ -504,8 +504,8 @@ def test_a_segment_is_as_large_as_a_follower_has_room_for(
     with ThreadPoolExecutor() as pool:
         pool.map(follow, followers, (10, 20))
         try:
-            assert leader.reserve([30, 20, 10]) == 20
-            assert not leader.reserve([30])
+            assert leader.request_segment([30, 20, 10]) == 20
+            assert not leader.request_segment([30])
         finally:
             leader.stop("test")
 
@@ -586,7 +586,7 @@ def test_a_leader_waits_for_a_follower_that_makes_room_and_begins_no_segment_wit
     leader, (_, follower) = node.leader, followers
     assert leader is not None
     with ThreadPoolExecutor() as pool:
-        reserving = pool.submit(leader.reserve, [30])
+        requesting = pool.submit(leader.request_segment, [30])
         try:
             while follower.receive().position != 30:
                 follower.send(Message(ACK, 2, position=leader.rules.end.position))
@@ -597,6 +597,6 @@ def test_a_leader_waits_for_a_follower_that_makes_room_and_begins_no_segment_wit
             if is_cleaning:
                 follower.send(Message(ACK, 2, position=leader.rules.end.position, body=FULL))
             with contextlib.nullcontext() if is_cleaning else pytest.raises(NotEnoughReplicasError):
-                assert reserving.result(60) == 0
+                assert requesting.result(60) == 0
         finally:
             leader.stop("test")

@@ -413,7 +413,7 @@ def test_no_roll_into_a_segment_that_is_being_enlarged(engine: Engine, monkeypat
     engine.allocator.prepare_ahead()
     assert engine.index.positions().spare_size > 0
     sizes: list[int] = []
-    noting = {"zeros", "reserve"}
+    noting = {"zeros", "preallocate"}
     monkeypatch.setattr(
         disk, "on_step", lambda step: sizes.append(engine.index.positions().spare_size) if step in noting else None
     )

@@ -114,7 +114,7 @@ def test_zeros_over_what_was_flushed_may_be_lost_like_any_write() -> None:
 
 
 def test_reserved_space_reads_as_zeros_and_leaves_what_is_there() -> None:
-    found = a_disk(Change("reserve", FILE, 0, 20), data=b"o" * 10)
+    found = a_disk(Change("preallocate", FILE, 0, 20), data=b"o" * 10)
     assert content(found, KEPT) == b"o" * 10 + bytes(10)
 
 
@@ -213,7 +213,7 @@ def test_every_change_is_recorded_in_order(tmp_path: Path) -> None:
         fd = disk.open_file(tmp_path / "a" / "file", write=True, create=True)
         disk.write(fd, [b"ab", b"c"], 5, 3)
         disk.fill_with_zeros(fd, 8, 10)
-        disk.reserve(fd, 10, 20)
+        disk.preallocate(fd, 10, 20)
         disk.truncate(fd, 9)
         disk.flush(fd)
         disk.close(fd)
@@ -228,7 +228,7 @@ def test_every_change_is_recorded_in_order(tmp_path: Path) -> None:
         Change("create", inode, name="a/file"),
         Change("write", inode, 5, 3, b"abc"),
         Change("zeros", inode, 8, 2),
-        Change("reserve", inode, 10, 10),
+        Change("preallocate", inode, 10, 10),
         Change("truncate", inode, size=9),
         Change("flush", inode),
         Change("rename", inode, name="a/file", target="a/other"),

@@ -117,7 +117,7 @@ def test_reserved_space_is_allocated_and_reads_as_zeros(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(b"x" * 5000)
     with file.open("r+b") as opened:
-        disk.reserve(opened.fileno(), 5000, 1 << 20)
+        disk.preallocate(opened.fileno(), 5000, 1 << 20)
     assert file.read_bytes() == (b"x" * 5000).ljust(1 << 20, b"\0")
     assert disk.used_bytes(file) >= 1 << 20
 

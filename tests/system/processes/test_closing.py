@@ -27,7 +27,7 @@ def close_during_preparation(path: Path, acks: Path, board: Board) -> None:
             return
         if board[BEGUN]:
             board[LATE] = 1
-        elif step in ("zeros", "reserve"):
+        elif step in ("zeros", "preallocate"):
             board[BEGUN] = 1
             for _ in range(1000):
                 if not board[GO]:

@@ -159,7 +159,7 @@ def test_killed_at_every_step_of_appends_that_roll(
     killed = sweep(fork, scratch, suffix, appends, settings)
     assert killed["write"] >= APPENDS
     assert killed["index"] >= APPENDS
-    assert killed["zeros" if settings["durability"] != "none" else "reserve"] >= 1  # of preparing the next segment
+    assert killed["zeros" if settings["durability"] != "none" else "preallocate"] >= 1  # of preparing the next segment
     if settings["durability"] != "none":
         assert killed["flush"] >= APPENDS
         assert killed["flushed"] >= APPENDS

@@ -97,7 +97,7 @@ def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(stor
     failed: list[str] = []
 
     def fail(step: str) -> None:
-        if step in ("zeros", "reserve") and not failed:
+        if step in ("zeros", "preallocate") and not failed:
             failed.append(step)
             raise OSError(errno.EIO, "Input/output error")
 

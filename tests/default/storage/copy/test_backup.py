@@ -147,7 +147,7 @@ def test_backup_preallocates_space_like_its_source(path: Path, tmp_path: Path) -
     with filled(path, durability="none") as store, Injector(crash(), 0) as fault:
         store.backup(tmp_path / "copy.klite")
     after_copying = fault.steps[len(fault.steps) - fault.steps[::-1].index("copy") :]
-    assert after_copying[0] == "reserve"
+    assert after_copying[0] == "preallocate"
     with kafkalite.connect(tmp_path / "copy.klite") as made:
         assert made.check().ok
 

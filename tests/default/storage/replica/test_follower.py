@@ -47,7 +47,7 @@ class Leader:
     def check(self) -> None:
         pass
 
-    def reserve(self, sizes: Sequence[int]) -> int:
+    def request_segment(self, sizes: Sequence[int]) -> int:
         return sizes[0]
 
     def confirm(self, end: int, chain: int) -> None:
