@@ -24,6 +24,7 @@ from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.common import calls
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
+from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -315,7 +316,7 @@ class Producer:
     async def _after_sends(self) -> None:
         """Wait until the records that tasks have sent are in batches."""
         if self._context.is_remote or (self._waiting_lookups and self._loop is asyncio.get_running_loop()):
-            await self._in_order(bool)
+            await self._in_order(do_nothing)
 
     async def _wait_for_memory(self, deadline: Deadline) -> None:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""

@@ -61,6 +61,7 @@ from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, TopicPartition
+from kafkalite.noop import never
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -742,7 +743,7 @@ class ConsumerGroup(Generic[K, V]):
                 break
             clock.sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
             if self._wait is not None:
-                self._wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
+                self._wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         self._stop_requested = False
         return False
 

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from fastavro.schema import SchemaParseException
 
 from kafkalite.formats.avro import parse_into
+from kafkalite.noop import never
 
 PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "int": ("long", "float", "double"),
@@ -183,7 +184,7 @@ def normalize(schema: Any, namespace: str = "") -> Any:
     return result | {part: normalize(result[part], namespace) for part in ("items", "values") if part in result}
 
 
-def difference(reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool] = never) -> str | None:
     """Explain why the reader's schema cannot read the writer's data, or return None if it can."""
     return _Resolution(reader, writer, is_timed_out).run()
 

@@ -14,6 +14,7 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Any, Final
 
+from kafkalite.noop import never
 from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, SchemaNode, key, matcher
 
 MAX_STEPS: Final = 200_000
@@ -38,7 +39,7 @@ class _UndecidedError(Exception):
     """The comparison cannot continue."""
 
 
-def difference(reader: SchemaNode, writer: SchemaNode, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: SchemaNode, writer: SchemaNode, is_timed_out: Callable[[], bool] = never) -> str | None:
     """Explain why the reader's schema may reject a document that the writer's accepts, or return None."""
     try:
         problem = _Proof(is_timed_out).accepts(reader, _flatten([writer]))

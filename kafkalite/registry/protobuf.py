@@ -11,6 +11,7 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from kafkalite.formats.protobuf.descriptors import LoadedSchema
 from kafkalite.formats.protobuf.values import is_map
+from kafkalite.noop import never
 
 ENCODINGS: Final = (
     "int32 int64 uint32 uint64 bool enum",
@@ -28,7 +29,7 @@ _TYPES: Final[Mapping[int, tuple[str, str]]] = {
 _NOT_PACKED: Final = ("string", "bytes", "message", "group")
 
 
-def difference(reader: LoadedSchema, writer: LoadedSchema, is_timed_out: Callable[[], bool] = bool) -> str | None:
+def difference(reader: LoadedSchema, writer: LoadedSchema, is_timed_out: Callable[[], bool] = never) -> str | None:
     """Explain why the reader's schema cannot read the writer's data, or return None if it can."""
     if reader.file.package != writer.file.package:
         return f"the reader's package is {reader.file.package!r}, the writer's is {writer.file.package!r}"

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from kafkalite.formats.avro import bounded
 from kafkalite.formats.protobuf import descriptors, printer
+from kafkalite.noop import never
 from kafkalite.registry import avro, json_constraints, json_schema, protobuf
 from kafkalite.registry.api_error import INVALID_SCHEMA, ApiError
 
@@ -125,7 +126,7 @@ def difference(
     reader: Fields,
     writer: Fields,
     dependencies_of: Callable[[Fields], Dependencies],
-    is_timed_out: Callable[[], bool] = bool,
+    is_timed_out: Callable[[], bool] = never,
 ) -> str | None:
     """Explain why the reader cannot read the writer's data, or return None. Gives up once `is_timed_out()`."""
     kind, written = (each.get("schemaType", AVRO) for each in (reader, writer))

@@ -30,6 +30,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.log import WARNING, Outage, log, rarely
+from kafkalite.noop import do_nothing
 from kafkalite.replication import copying
 from kafkalite.replication.connection import (
     AHEAD,
@@ -47,7 +48,7 @@ from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.replication.in_sync import LeaderWatch
 from kafkalite.replication.leader import IDLE_TIMEOUT
 from kafkalite.replication.member import ClusterMember, addresses, parse_peers
-from kafkalite.replication.node import LEADER_TIMEOUT, POLL_SECONDS, ReplicationNode, negotiate
+from kafkalite.replication.node import LEADER_TIMEOUT, POLL_SECONDS, ReplicationNode, negotiate, no_problem
 from kafkalite.replication.port import Port
 from kafkalite.replication.record import EPOCHS_AHEAD, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.replication.secret import Secret
@@ -79,6 +80,10 @@ REOPEN_SECONDS: Final = 5.0
 """How long a port may stay in use after it was closed: a child that is starting has a copy of it."""
 REPORT_SECONDS: Final = 5.0
 """A waiting host logs the reason after this many seconds, and whenever the reason changes."""
+
+
+def _no_details() -> Sequence[str]:
+    return ()
 
 
 class _Published(NamedTuple):
@@ -232,7 +237,7 @@ class Host:
     # Waiting
 
     def _serving_status(
-        self, role: str, on_hello: Callable[[ReplicationConnection, Message], object] = lambda *_: None
+        self, role: str, on_hello: Callable[[ReplicationConnection, Message], object] = do_nothing
     ) -> "contextlib.closing[Port]":
         """Open the replication port for a block in which this host has no node, and respond to status requests."""
 
@@ -264,7 +269,7 @@ class Host:
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
 
-    def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]] = tuple) -> None:
+    def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]] = _no_details) -> None:
         """Return when `not_ready_reason` returns an empty string or this host stops. Log the reason while waiting."""
         report, is_reported, before = Deadline(REPORT_SECONDS), False, self._problem
         outage = Outage(f"starting host {self.name}")
@@ -564,7 +569,7 @@ class Host:
         with self._listening() as listening:
             own = self._own_etcd
             self._node = node = ReplicationNode(
-                engine_of(store), self.name, self.members, etcd, listening, str if own is None else own.problem,
+                engine_of(store), self.name, self.members, etcd, listening, no_problem if own is None else own.problem,
                 self._probe.counters,
             )  # fmt: skip
             try:
@@ -599,7 +604,7 @@ class Host:
 
         cluster = Replication(
             is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.verify_now, lambda: _online(node),
-            bool if leader is None else leader.verify_leadership,
+            do_nothing if leader is None else leader.verify_leadership,
         )  # fmt: skip
         tls = None if self._secret is None else self._secret.for_clients
         start = partial(

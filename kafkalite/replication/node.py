@@ -112,12 +112,17 @@ VERIFY_SECONDS: Final = 5.0
 MAX_FORWARDED_BYTES: Final = 1 << 20
 
 
+def no_problem() -> str:
+    """Report nothing, for a host without its own etcd or without a backup."""
+    return ""
+
+
 class ReplicationNode:
     """The replication role of an open replica."""
 
     def __init__(
         self, engine: Engine, name: str, members: Mapping[str, ClusterMember], etcd: Etcd, listening: socket.socket,
-        etcd_problem: Callable[[], str] = str, counters: Counters | None = None,
+        etcd_problem: Callable[[], str] = no_problem, counters: Counters | None = None,
     ) -> None:  # fmt: skip
         self.engine = engine
         self.name = name
@@ -157,7 +162,7 @@ class ReplicationNode:
         self._backoff_until = 0.0
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
-        self.backup_problem: Callable[[], str] = str
+        self.backup_problem: Callable[[], str] = no_problem
         self._follower = FollowerJournal(engine, self._record_progress)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)

@@ -4,6 +4,12 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import NamedTuple
 
+from kafkalite.noop import do_nothing
+
+
+def _no_brokers() -> Mapping[int, bool]:
+    return {}
+
 
 class Brokers(NamedTuple):
     """The brokers at one moment. One of them leads every partition, and coordinates every group."""
@@ -48,13 +54,13 @@ class Replication(NamedTuple):
 
     is_leading: bool
     brokers: Callable[[], Brokers]
-    forward: Callable[[ForwardedRequest], bytes | None] = lambda _: None
+    forward: Callable[[ForwardedRequest], bytes | None] = do_nothing
     """Blocks until it has the body of the leader's response; returns None if the leader does not respond."""
-    on_start: Callable[[Callable[[ForwardedRequest], "Future[bytes]"]], object] = lambda _: None
+    on_start: Callable[[Callable[[ForwardedRequest], "Future[bytes]"]], object] = do_nothing
     """Called once the server runs, with the function that handles the requests that followers forward."""
-    on_damage: Callable[[], object] = lambda: None
+    on_damage: Callable[[], object] = do_nothing
     """Called when a client fetches a damaged batch."""
-    online_brokers: Callable[[], Mapping[int, bool]] = dict
+    online_brokers: Callable[[], Mapping[int, bool]] = _no_brokers
     """On the leader, returns the ids of the brokers that are running, each with whether it is in sync right now."""
-    verify_leadership: Callable[[], object] = bool
+    verify_leadership: Callable[[], object] = do_nothing
     """On the leader, blocks until it is known that no other host has taken over. Raises `NotLeaderError`."""

@@ -54,6 +54,10 @@ LETTER_OVERHEAD: Final = 200
 STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_retention_ms": 3_600_000}
 
 
+def _no_identities() -> list[Any]:
+    return []
+
+
 class Compiled:
     """A definition, bound to the columns of its topics."""
 
@@ -174,7 +178,7 @@ class Run:
             )
         if definition.clears_target and not checkpoint.positions:
             keys = list(catalog.read_latest(store, definition.target))
-            self._process([PipelineStep(self._compiled.output.retractions(keys, list))])
+            self._process([PipelineStep(self._compiled.output.retractions(keys, _no_identities))])
         if checkpoint.revision != definition.revision:
             self._process(pipeline.refresh(), is_atomic=True)
         self._process(pipeline.steps(waits=False))

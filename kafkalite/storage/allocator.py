@@ -20,6 +20,7 @@ from kafkalite.common.operation import Priority
 from kafkalite.config import KIB
 from kafkalite.errors import ClosedError, KafkaliteError, StoreBusyError, StoreFullError
 from kafkalite.log import rarely
+from kafkalite.noop import do_nothing
 from kafkalite.storage.commit import Committer
 from kafkalite.storage.index import index, index_map
 from kafkalite.storage.index.index import Index
@@ -72,9 +73,9 @@ class Allocator:
         self._shrunk_at = 0
         self.is_preparing = False
         """Whether a background task is about to prepare a segment."""
-        self.on_new_segment: Callable[[], object] = lambda: None
+        self.on_new_segment: Callable[[], object] = do_nothing
         """The next segment has been prepared, or there is no room for it."""
-        self.on_full: Callable[[Effort, int, float], object] = lambda *_: None
+        self.on_full: Callable[[Effort, int, float], object] = do_nothing
         """Cleans in this thread, for this many bytes, after waiting at most this many seconds."""
         self.cleaning_thread = 0
         """The id of this process's thread that holds CLEANER."""
@@ -87,7 +88,7 @@ class Allocator:
         priority: Priority,
         deadline: Deadline,
         patience: float = TIMEOUT,
-        on_progress: Callable[[], object] = lambda: None,
+        on_progress: Callable[[], object] = do_nothing,
     ) -> None:
         """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
 

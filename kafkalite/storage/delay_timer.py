@@ -16,6 +16,7 @@ from typing import Final
 from kafkalite.common.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.log import Outage
+from kafkalite.noop import do_nothing
 from kafkalite.storage import delayed
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
@@ -99,7 +100,7 @@ class DelayTimer:
     def _deliver(self, engine: Engine) -> float:
         if self._has_changed:
             self._has_changed = False
-            engine.locks.write.holding(BUSY_SECONDS, bool)  # the word changes before its commit is complete
+            engine.locks.write.holding(BUSY_SECONDS, do_nothing)  # the word changes before its commit is complete
         now_ms = clock.now_ms()
         # The latest come first, so that a backlog in some topics does not hold up the others.
         if chosen := engine.read(delayed.due_queues, now_ms, MAX_QUEUES_PER_STEP):

@@ -39,6 +39,7 @@ from kafkalite.formats.records.budget import current_budget
 from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record
+from kafkalite.noop import do_nothing
 from kafkalite.storage import catalog, opening, space
 from kafkalite.storage.allocator import Allocator, Effort
 from kafkalite.storage.commit import (
@@ -89,13 +90,13 @@ class Hooks:
     """What an engine calls when something happens that background work depends on. By default they do nothing."""
 
     def __init__(self) -> None:
-        self.on_reopen: Callable[[], object] = bool
+        self.on_reopen: Callable[[], object] = do_nothing
         """A forked child has opened the store again."""
-        self.on_delayed_change: Callable[[], object] = bool
+        self.on_delayed_change: Callable[[], object] = do_nothing
         """A process has scheduled a record before all others of its topic. It must take no lock."""
-        self.reclaim: Callable[[float], object] = lambda _: None
+        self.reclaim: Callable[[float], object] = do_nothing
         """A commit lacks the free space that it requires, and may wait this many seconds for a cleaning in progress."""
-        self.before_close: Callable[[], object] = bool
+        self.before_close: Callable[[], object] = do_nothing
         """The last handle is about to close."""
 
 
@@ -326,7 +327,7 @@ class Engine:
             if self.positions().published < end:
                 self.flusher.wait(end, Deadline(RETRY_SECONDS))
         with contextlib.suppress(ClosedError):
-            self.read(bool)  # tries again if something is still unpublished
+            self.read(do_nothing)  # tries again if something is still unpublished
 
     def _flush_later(self) -> None:
         self._flush_is_due = True
@@ -691,7 +692,7 @@ class Engine:
 
     def _final_flush(self) -> None:
         deadline = Deadline(DEFAULT_TIMEOUT)
-        self.locks.write.holding(deadline.timeout(), bool)  # let another thread's commit finish first
+        self.locks.write.holding(deadline.timeout(), do_nothing)  # let another thread's commit finish first
         self._flush(deadline)
         with contextlib.suppress(StoreFullError):  # then it is not sealed: the next opener reads the page
             self.flusher.copy_position_to_index(deadline)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kafkalite.errors import ConfigError
+from kafkalite.noop import never
 from kafkalite.system import greenlets
 from kafkalite.system.platform import native
 
@@ -26,7 +27,7 @@ boot_ns: Callable[[], int] = native.boot_ns
 """The nanoseconds since boot, including suspended time."""
 awake_ns: Callable[[], int] = native.awake_ns
 """The nanoseconds since boot, without suspended time."""
-holds_native_lock: Callable[[], bool] = bool
+holds_native_lock: Callable[[], bool] = never
 """Set by `lifecycle`, which knows the locks."""
 
 

@@ -37,6 +37,7 @@ from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite.errors import InterruptedCallError
+from kafkalite.noop import do_nothing
 from kafkalite.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
 
@@ -288,7 +289,7 @@ _in_child: Final[list[Action]] = []
 _resets: Final[dict[int, tuple["weakref.ref[object]", Callable[[object], object]]]] = {}
 
 
-def at_fork(*, before: Action = bool, in_child: Action) -> None:
+def at_fork(*, before: Action = do_nothing, in_child: Action) -> None:
     """Register a module's functions. `before` must be safe to repeat. `in_child` runs before objects are reset."""
     _before_fork.insert(0, before)
     _in_child.append(in_child)

@@ -40,6 +40,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from kafkalite.errors import ClosedError, StoreBusyError
+from kafkalite.noop import do_nothing
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.shared_page import SharedPage
@@ -74,6 +75,10 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     return bool(list(itertools.takewhile(bool, map(_call, calls))))
 
 
+def _unknown_holder() -> int:
+    return 0
+
+
 class ProcessLock:
     """A lock that one thread of one process holds, for the duration of one call: see `holding`.
 
@@ -87,10 +92,10 @@ class ProcessLock:
     def __init__(
         self,
         name: str,
-        take: Callable[[], object] = bool,
-        release: Callable[[], object] = bool,
-        record_holder: Callable[[], object] = bool,
-        holder: Callable[[], int] = int,
+        take: Callable[[], object] = do_nothing,
+        release: Callable[[], object] = do_nothing,
+        record_holder: Callable[[], object] = do_nothing,
+        holder: Callable[[], int] = _unknown_holder,
     ) -> None:
         self.name = name
         self.threads = threading.RLock()

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Final
 
+from kafkalite.noop import do_nothing
 from kafkalite.system.platform import native
 
 WAIT_SECONDS: Final = 0.25
@@ -89,7 +90,7 @@ def start_child(on_termination: Handler) -> None:
         ctypes.windll.kernel32.SetConsoleCtrlHandler(None, True)
         signal.signal(signal.SIGINT, on_termination)
     else:
-        signal.signal(signal.SIGINT, _ignore)  # SIG_IGN would survive an exec
+        signal.signal(signal.SIGINT, do_nothing)  # SIG_IGN would survive an exec
         signal.siginterrupt(signal.SIGINT, False)
         _reset_after_fork(on_termination)
     for number in TERMINATION:
@@ -97,13 +98,13 @@ def start_child(on_termination: Handler) -> None:
     _unblock(STOPPING)
 
 
-def _ignore(*_: object) -> None: ...
-
-
 def _reset_after_fork(on_termination: Handler) -> None:
     """Undo `start_child` in forked children. Their signals are blocked until then, because Python would drop them."""
     masks = threading.local()
-    defaults = {signal.SIGTERM: (on_termination, signal.SIG_DFL), signal.SIGINT: (_ignore, signal.default_int_handler)}
+    defaults = {
+        signal.SIGTERM: (on_termination, signal.SIG_DFL),
+        signal.SIGINT: (do_nothing, signal.default_int_handler),
+    }
 
     def block() -> None:
         masks.before = _block(STOPPING)

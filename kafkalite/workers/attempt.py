@@ -15,6 +15,7 @@ from kafkalite.api.handle import Owner
 from kafkalite.api.retries import Backoff, Defer, DoNotRetry, RetryAfter
 from kafkalite.errors import ConfigError, text_of
 from kafkalite.model import Record
+from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.messages import DEADLINE, LIMIT, Turn
@@ -77,7 +78,7 @@ class Attempt:
 class Worker(Owner, Protocol):
     """What `ConsumerWork` and `ShareWork` need of their process."""
 
-    def finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
+    def finish(self, is_awaited: Callable[[Attempt], bool] = always) -> None:
         """Wait for running attempts, by default for all, and apply their outcomes."""
 
     def between_tasks(self) -> AbstractContextManager[None]:

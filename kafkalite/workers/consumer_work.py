@@ -25,6 +25,7 @@ from kafkalite.backend import Fetched, Subscription
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import TopicPartition
+from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.attempt import NO_EXCEPTION, Attempt, AttemptFailure, Worker
@@ -221,7 +222,7 @@ class ConsumerWork:
         member.paused.add(taken.partition)
         member.busy.add(taken.partition)
         if turn and turn.is_alone:
-            self._finish(bool)  # first, so that the mark counts no death that another record causes
+            self._finish(always)  # first, so that the mark counts no death that another record causes
         if found.kills and found.covers(offset):
             self._mark(taken, Mark(history.kills + 1, found.end))
         elif history.kills or not self._marks.get(taken.partition, _NO_MARK)[1].covers(offset):

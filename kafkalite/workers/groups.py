@@ -26,6 +26,7 @@ from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
 from kafkalite.log import RepeatedLog, log
 from kafkalite.model import TopicPartition
+from kafkalite.noop import never
 from kafkalite.system import clock, signals
 from kafkalite.system.member_file import new_pool_id
 from kafkalite.workers import recall
@@ -224,7 +225,9 @@ def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> Non
             clock.sleep(0.1)
 
 
-def wait_for_topics(names: Iterable[str], find: Callable[[str], object], is_stopped: Callable[[], bool] = bool) -> bool:
+def wait_for_topics(
+    names: Iterable[str], find: Callable[[str], object], is_stopped: Callable[[], bool] = never
+) -> bool:
     """Wait until `find` raises no `UnknownTopicError` for these topics. Return False if a signal or a stop is first."""
 
     def exists(name: str) -> bool:

@@ -46,6 +46,7 @@ from kafkalite.api.handle import Handle
 from kafkalite.api.retries import EXPIRES, expires_within
 from kafkalite.errors import ConfigError
 from kafkalite.log import traceback_text
+from kafkalite.noop import always
 from kafkalite.system import background, clock, signals
 from kafkalite.workers.attempt import Attempt, AttemptFailure, Outcome, call, call_async, current, failure_of
 from kafkalite.workers.consumer_work import POLL_SECONDS, ConsumerWork
@@ -387,7 +388,7 @@ class WorkerProcess:
                 self._apply_outcome(background.get_within(self._ended, seconds))
                 seconds = 0
 
-    def finish(self, is_awaited: Callable[[Attempt], bool] = bool) -> None:
+    def finish(self, is_awaited: Callable[[Attempt], bool] = always) -> None:
         """Wait for running attempts, by default for all, and apply their outcomes."""
         while any(map(is_awaited, self._running)):
             self._apply_outcome(self._ended.get())

@@ -22,7 +22,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "accelerator errors scalars version",
+    "accelerator errors noop scalars version",
     "model log stats",
     "config extras interpreter",
     "formats",
@@ -47,7 +47,7 @@ MUTUAL_TYPES: Final = ("api", "aio")
 
 APPLICATIONS: Final = "sql mirror tasks console contrib"
 """These packages use only `PUBLIC`."""
-PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats", "log", "extras", "interpreter")
+PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats", "log", "extras", "interpreter", "noop")
 PUBLIC_INIT: Final = ("aio", "workers", "tasks")
 """Of these packages, only the names in `__init__` are public."""
 

@@ -32,6 +32,7 @@ from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import StepResult, step
 from kafkalite.log import Outage
+from kafkalite.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
@@ -106,7 +107,7 @@ class HeartbeatService:
         with self._lock:
             if member in self._members:
                 self._members.remove(member)
-        member.on_activity = bool
+        member.on_activity = do_nothing
 
     # The thread's round
 

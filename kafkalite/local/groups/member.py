@@ -43,6 +43,7 @@ from kafkalite.local.groups.group_log import LoadedGroup, Owner, TopicLookup, co
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.groups.step import StepResult, step
 from kafkalite.model import TopicPartition
+from kafkalite.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
@@ -76,7 +77,7 @@ class Membership:
         self.pool_id: str = settings.get("pool_id", "")
         """For a worker, the prefix of the file names of all members that its supervisor monitors."""
         self.member_id = member_id or f"{member_id_prefix(settings['client_id'])}-{new_name(self.pool_id)}"
-        self.on_activity: Callable[[], object] = bool
+        self.on_activity: Callable[[], object] = do_nothing
         """Called when there may be work for the heartbeat thread."""
         self._host = host
         self.rack_id: str | None = None
@@ -104,7 +105,7 @@ class Membership:
         """Whether the group changed without changing this member's partitions, so that `refresh` must follow."""
         self.is_reconciled = False
         """Whether it had its whole target assignment at the last `sync`."""
-        self._interrupt: Callable[[], Callable[[], None] | None] = lambda: None
+        self._interrupt: Callable[[], Callable[[], None] | None] = do_nothing
         self._engine = engine
         self._slot = epoch_slot(group_id)
         self._encoder = OffsetCommits(group_id)

@@ -38,6 +38,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.log import log, rarely
+from kafkalite.noop import never
 from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
 from kafkalite.remote.connection import MIN_TIMEOUT, PROBE_SECONDS
 from kafkalite.remote.failure import client_code, code_of, failure
@@ -426,7 +427,7 @@ class KafkaMember:
         self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
         self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
         if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
-            self._config.wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
+            self._config.wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
     def _has_fetched_all(self) -> bool:

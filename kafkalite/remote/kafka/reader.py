@@ -23,6 +23,7 @@ from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
+from kafkalite.noop import never
 from kafkalite.remote.failure import client_code, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.system import clock, lifecycle
@@ -178,7 +179,7 @@ class KafkaReader:
             if silence > WAIT_SECONDS and calls.allowance() <= calls.GRACE_SECONDS and not self._is_idle():
                 self._check_topic_ids()  # past the caller's deadline, wait only for a cluster that responds
             if not self._runs and self._follow and self._wait is not None:
-                self._wait(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
+                self._wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         if self._needs_id_check and is_id_check_due(self._cluster, self._ids_checked_at):
             self._id_check.run(self._check_topic_ids, is_repeatable=True)
         self._needs_id_check = False

@@ -16,6 +16,7 @@ from confluent_kafka import admin as kafka
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
 from kafkalite.model import TopicPartition
+from kafkalite.noop import never
 from kafkalite.remote.failure import failure, translated, unsupported
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, KafkaCluster
 from kafkalite.remote.kafka.reader import run_of
@@ -210,7 +211,7 @@ class KafkaShareMember:
         if messages:
             return True
         if sleep is not None and not deadline.passed():
-            sleep(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
+            sleep(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         return not deadline.passed()
 
     def wake(self) -> None:

@@ -17,6 +17,7 @@ from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderErro
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch
 from kafkalite.model import TopicPartition
+from kafkalite.noop import never
 from kafkalite.protocol.apis.share import (
     ACKNOWLEDGE_TYPES,
     MAX_MESSAGE_BYTES,
@@ -168,7 +169,7 @@ class ServerShareMember:
             if is_finished or deadline.passed():
                 return False
             if sleep is not None:
-                sleep(NO_LOGS, bool, Deadline(0))  # lets asyncio notice a canceled task
+                sleep(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         return True
 
     def _wait_once(self, ends: ShareEnds, deadline: Deadline) -> tuple[bool, bool]:

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.log import Outage
+from kafkalite.noop import do_nothing
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.groups.admission import Peer
@@ -116,7 +117,7 @@ class GroupCoordinator:
             return self._tick_all()
 
         self._submit(work)
-        await self.run(bool)
+        await self.run(do_nothing)
 
     def close(self) -> None:
         """Stop checking deadlines, and close the groups once their thread has finished its queued work."""

@@ -27,6 +27,7 @@ from kafkalite.config import KIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.envelope import CODEC_BITS, DELETE_HORIZON, HEADER_SIZE, MAGIC_NATIVE, parse
+from kafkalite.noop import never
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.compaction import Merge, RetainedBatch, size_of
 from kafkalite.storage.commit import Copy, Relocation
@@ -71,7 +72,7 @@ def is_due(transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> boo
 
 
 def merge(
-    engine: Engine, log_id: int, topic: TopicState, *, force: bool = False, stops: Callable[[], bool] = bool
+    engine: Engine, log_id: int, topic: TopicState, *, force: bool = False, stops: Callable[[], bool] = never
 ) -> tuple[int, bool]:
     """Merge the counted batches of a log, until it `stops` or space is short. Under CLEANER.
 

@@ -44,6 +44,7 @@ from kafkalite.errors import (
     StoreFailedError,
 )
 from kafkalite.model import Progress
+from kafkalite.noop import do_nothing
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -84,7 +85,7 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
     evictions, `StoreFullError`, `StorePermissionError`, `CorruptRecordError`, `StoreFailedError`, `ConfigError`,
     `ClosedError`.
     """
-    return restarting(partial(_attempt, engine, _place_of(target), progress or _ignore_progress))
+    return restarting(partial(_attempt, engine, _place_of(target), progress or do_nothing))
 
 
 def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:
@@ -102,10 +103,6 @@ def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:
             permissions.apply_access(staging.directory, access)
             rename_into_place(staging, place)
     return report._replace(path=place.path)
-
-
-def _ignore_progress(done: int, total: int) -> None:
-    """Ignore progress reports."""
 
 
 @contextlib.contextmanager

@@ -62,6 +62,7 @@ import msgpack
 from kafkalite import accelerator
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
 from kafkalite.log import log
+from kafkalite.noop import do_nothing, never
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
@@ -185,6 +186,10 @@ _unpack_batch_key = BATCH_KEY.unpack
 _unpack_batch_row = BATCH_ROW.unpack_from
 
 
+def _no_growth_limit() -> int:
+    return 0
+
+
 class Index:
     """The LMDB environment of one process.
 
@@ -212,15 +217,15 @@ class Index:
         self._page: SharedPage | None = None
         self._retirements: Sequence[int] = (0,)
         self._known_retirements = 0
-        self.on_retired: Callable[[], object] = bool
+        self.on_retired: Callable[[], object] = do_nothing
         """Called before `refuse_retired` raises, perhaps under `reading`."""
         self._last: Positions | None = None
         self._pages = 0
         self._has_reader_resized = False
         self.bound = 0
         """The store's `max_store_bytes`, or 0. With one, the index grows only as far as `on_map_full` allows."""
-        self.on_map_full: Callable[[], int] = int
-        self.on_disk_full: Callable[[], bool] = bool
+        self.on_map_full: Callable[[], int] = _no_growth_limit
+        self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
 
     def close(self) -> None:

@@ -30,6 +30,7 @@ from kafkalite.errors import CorruptRecordError, TopicSettingsError, Unsupported
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE, TRANSACTIONAL, SealedBatch, parse
 from kafkalite.formats.records.native import SMALL_BYTES, Columns
+from kafkalite.noop import do_nothing
 from kafkalite.storage import batch_reads, catalog
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
@@ -295,7 +296,7 @@ class KeyIndexBuilder:
         log_ids: Sequence[int],
         partition_of: Callable[[bytes], int] | None = None,
         starts: Mapping[int, int] = MappingProxyType({}),
-        on_progress: Callable[[], object] = bool,
+        on_progress: Callable[[], object] = do_nothing,
     ) -> None:
         self._on_progress = on_progress
         self._journal = journal
@@ -420,7 +421,7 @@ def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None
             log_id = index.next_log(transaction, table, log_id + 1)
 
 
-def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = bool) -> None:
+def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = do_nothing) -> None:
     """Delete all rows of a log."""
     for table in TABLES:
         log, cursor = _pack_log(table[0], log_id), transaction.cursor()

@@ -53,6 +53,7 @@ from kafkalite.errors import (
     StoreGoneError,
 )
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.noop import do_nothing
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.system import disk
 from kafkalite.system.access import FileAccess
@@ -227,7 +228,7 @@ class Root:
         self._file: disk.OpenFile | None = disk.OpenFile(fd)
         self._is_there = is_there
         self._known_path = disk.known_path(fd)
-        self.explain: Callable[[], object] = bool
+        self.explain: Callable[[], object] = do_nothing
         """Raises a more specific error if it knows why the store is closed or gone."""
 
     def file(self) -> disk.OpenFile:

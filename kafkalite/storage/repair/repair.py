@@ -35,6 +35,7 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.model import Progress
+from kafkalite.noop import always
 from kafkalite.storage import space
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
@@ -342,7 +343,7 @@ def verify_new_store(work: Place) -> None:
         raise StoreFailedError(f"the repaired store does not read back: {problems[0]}; nothing was changed")
 
 
-def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = bool, size: int = 2**63) -> None:
+def build(work: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = always, size: int = 2**63) -> None:
     """Write the salvaged batches as a new store at `work`, sealed, without an index.
 
     Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty.

@@ -23,6 +23,7 @@ from kafkalite.common.operation import Priority
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
+from kafkalite.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
@@ -56,7 +57,7 @@ class _Part(NamedTuple):
 class FollowerJournal:
     """The tail of one replica. `on_progress` is called again and again during a long call."""
 
-    def __init__(self, engine: Engine, on_progress: Callable[[], object] = bool) -> None:
+    def __init__(self, engine: Engine, on_progress: Callable[[], object] = do_nothing) -> None:
         self._on_progress = on_progress
         self._engine = engine
         self._journal = engine.journal

@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
+from kafkalite.noop import do_nothing
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.event_loop import when_readable
 from kafkalite.system.shared_page import ARMED_MASK
@@ -41,7 +42,7 @@ class LogWatcher:
         self._next_check: asyncio.TimerHandle | None = None
         self._waiting = 0
         self._sleeper: Sleeper | None = None
-        self._unwatch: Callable[[], object] = bool
+        self._unwatch: Callable[[], object] = do_nothing
         self._asleep: dict[int, dict[asyncio.Future[None], Interest]] = {}
         """The sleeping tasks, by slot."""
 
