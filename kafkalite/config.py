@@ -82,9 +82,9 @@ class Setting(NamedTuple):
             refuse_pem(self.name, value)
         value = self._convert(plain(value))
         if self.type in (int, float):
-            least, greatest = self.valid
-            if not least <= value <= greatest and not value == self.default == -1:
-                raise ConfigError(f"{self.name}={value!r} is out of range: use {least} to {greatest}")
+            minimum, maximum = self.valid
+            if not minimum <= value <= maximum and not value == self.default == -1:
+                raise ConfigError(f"{self.name}={value!r} is out of range: use {minimum} to {maximum}")
         elif self.valid and value not in self.valid and not (self.pattern and re.fullmatch(self.pattern, value)):
             choices = ", ".join(map(repr, self.valid))
             raise ConfigError(f"{self.name}={value!r} is not valid: use one of {choices}")

@@ -62,10 +62,10 @@ class Extra:
 
     def _too_old(self) -> ImportError | None:
         for package in self._packages:
-            least = MIN_VERSIONS[self._extra][package]
+            minimum = MIN_VERSIONS[self._extra][package]
             for version in _versions(package):
-                if (release := _release(version)) and (*release, 0, 0) < _release(least):
-                    return ImportError(f"{package} {version} is too old, {least} or later is needed", name=package)
+                if (release := _release(version)) and (*release, 0, 0) < _release(minimum):
+                    return ImportError(f"{package} {version} is too old, {minimum} or later is needed", name=package)
             _accepted.add(package)
         return None
 

@@ -92,9 +92,9 @@ class MirrorPlan(NamedTuple):
     def check(self) -> None:
         """Raise `ConfigError` for an invalid argument."""
         texts = [("name", self.name, 0, 100), ("prefix", self.prefix, 0, 248)]
-        for what, text, least, most in texts + [("rename", copy, 1, 249) for copy in self.rename.values()]:
-            if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{least},{most}}}", text):
-                raise ConfigError(f"{text!r} is not valid for {what}: use {least} to {most} of a-z A-Z 0-9 . _ -")
+        for what, text, minimum, maximum in texts + [("rename", copy, 1, 249) for copy in self.rename.values()]:
+            if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{minimum},{maximum}}}", text):
+                raise ConfigError(f"{text!r} is not valid for {what}: use {minimum} to {maximum} of a-z A-Z 0-9 . _ -")
         for topic in self.rename:
             if not isinstance(topic, str) or not self.selects(topic):
                 raise ConfigError(f"topic {topic!r} is renamed, but is not copied: select it, or do not rename it")

@@ -185,10 +185,10 @@ class _Proof:
         return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(map(self._is_subset, premise.nodes, goal.nodes))
 
     def _is_wider_count(self, goal: Constraint, premise: Constraint) -> bool:
-        (least, most), (node,), (written,) = goal.value, goal.nodes, premise.nodes
-        if least > premise.value[0] or most < premise.value[1]:
+        (minimum, maximum), (node,), (written,) = goal.value, goal.nodes, premise.nodes
+        if minimum > premise.value[0] or maximum < premise.value[1]:
             return False
-        return self._is_subset(written, node) and (most == math.inf or self._is_subset(node, written))
+        return self._is_subset(written, node) and (maximum == math.inf or self._is_subset(node, written))
 
     def _choose_branch(self, goal: Constraint, premises: Premises) -> str | None:
         problems = []

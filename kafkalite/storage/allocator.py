@@ -214,13 +214,15 @@ class Allocator:
         number = segment.number_of(positions.tail) + 1
         if not self.announce(number, 0, deadline.timeout()):  # no roll while it is overwritten
             return
-        least = segment.least_size(needed + frame.HEADER_SIZE)
-        most = least if store.is_following and needed else 2 * positions.segment_size  # the leader chooses the size
+        min_size = segment.min_size_for(needed + frame.HEADER_SIZE)
+        max_size = (
+            min_size if store.is_following and needed else 2 * positions.segment_size
+        )  # the leader chooses the size
         try:
-            size = self.create(number, least, most, priority)
+            size = self.create(number, min_size, max_size, priority)
         except StoreFullError as full:  # perhaps by a quota, or the maximum size of a file
             disk.release_files(full)
-            size = self.create(number, least, least, priority)
+            size = self.create(number, min_size, min_size, priority)
         self.announce(number, size, deadline.timeout())
         self.on_new_segment()
 
@@ -243,11 +245,11 @@ class Allocator:
 
         self._store.locks.spare.holding(TIMEOUT, replace)
 
-    def create(self, number: int, least: int, most: int, priority: Priority) -> int:
+    def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
         """Under SPARE: create an empty segment, as large as there is room for; return its size."""
         store = self._store
         store.journal.remove([number])
-        size = store.locks.write.holding(TIMEOUT, store.space.claim_segment, least, most, priority)
+        size = store.locks.write.holding(TIMEOUT, store.space.claim_segment, min_size, max_size, priority)
         try:
             zeros = store.is_following or store.settings()["durability"] != "none"
             store.journal.segments.prepare(number, size, zeros=zeros)

@@ -67,7 +67,7 @@ class Changes:
             position += frame.padded_size(length)
         return grown if position == end else None
 
-    def _affected(self, position: int, length: int, most: int) -> list[int] | None:
+    def _affected(self, position: int, length: int, max_logs: int) -> list[int] | None:
         """Return the logs that a batch of the catalog trims or describes; None if it may concern others too."""
         try:
             found = self._engine.journal.frame(position, length)
@@ -77,11 +77,11 @@ class Changes:
         for key, value in internal_logs.rows(CATALOG_LOG, found.batch) if found else [(b"", None)]:
             if key[:1] == index.LOGS:
                 logs.append(int.from_bytes(key[1:]))
-            elif key[:1] == index.TOPICS and value is not None and len(logs) <= most:
-                logs += islice(log_ids_of(msgpack.unpackb(value)["logs"]), most + 1)
+            elif key[:1] == index.TOPICS and value is not None and len(logs) <= max_logs:
+                logs += islice(log_ids_of(msgpack.unpackb(value)["logs"]), max_logs + 1)
             elif key != index.CATALOG + b"next_log":
                 return None
-        return logs if len(logs) <= most else None
+        return logs if len(logs) <= max_logs else None
 
     def take(self, now: Positions, log_count: int) -> Collection[int] | None:
         """Like `peek`, and advance to `now`."""

@@ -456,16 +456,18 @@ class Committer:
 
         `max_commit_bytes` applies if the operation `is_limited`.
         """
-        most = self.settings["max_commit_bytes"]
-        if operation.is_limited and needed > most:
+        max_bytes = self.settings["max_commit_bytes"]
+        if operation.is_limited and needed > max_bytes:
             raise RecordTooLargeError(
-                f"a commit of {needed} bytes exceeds the store's max_commit_bytes={most}: split it"
+                f"a commit of {needed} bytes exceeds the store's max_commit_bytes={max_bytes}: split it"
             )
         if group.spare_size < segment.HEADER_SIZE + needed:
             raise NeedsSpace(needed, operation)
         size = group.spare_size
         if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.request_segment([size, segment.least_size(needed)] if operation.priority else [size])
+            size = self.leadership.request_segment(
+                [size, segment.min_size_for(needed)] if operation.priority else [size]
+            )
             if not size:
                 raise NeedsSpaceOnFollowers(needed, operation)
         try:

@@ -89,20 +89,22 @@ class Space:
 
     # Taking space, under WRITE
 
-    def claim_segment(self, least: int, most: int, priority: Priority) -> int:
+    def claim_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
         """Return the size of the next segment, which the caller prepares under SPARE. Then it calls `end_claim`.
 
         Raises `StoreFullError`.
         """
         self.end_claim(SEGMENT)  # of a process that was killed
         self._index.set_bound(self._bound())  # a follower makes no commit that would notice a change
-        size = self._segments.fit(least, max(least, min(most, self.segment_limit())), self.room(Priority.APPEND))
+        size = self._segments.fit(
+            min_size, max(min_size, min(max_size, self.segment_limit())), self.room(Priority.APPEND)
+        )
         if size:
             self.admit(Priority.APPEND, size)
-        elif priority and (size := self._segments.fit(least, least, self.room(priority))):
+        elif priority and (size := self._segments.fit(min_size, min_size, self.room(priority))):
             self.release(size)
         else:
-            raise self._full(least)
+            raise self._full(min_size)
         self._page.claims[SEGMENT] = size
         return size
 

@@ -43,8 +43,8 @@ class Usage(NamedTuple):
 
 def segment_limit(bound: int, segment_bytes: int, free: int) -> int:
     """Return the size of the largest segment that the cleaner can still move. Only a larger commit gets more."""
-    most = min(segment_bytes, free // SEGMENTS_PER_FREE_SPACE, max(0, bound) // SEGMENTS_PER_BOUND or segment_bytes)
-    return max(segment.FIRST_SIZE, most - most % segment.UNIT)
+    max_size = min(segment_bytes, free // SEGMENTS_PER_FREE_SPACE, max(0, bound) // SEGMENTS_PER_BOUND or segment_bytes)
+    return max(segment.FIRST_SIZE, max_size - max_size % segment.UNIT)
 
 
 def room(usage: Usage, priority: Priority) -> int:

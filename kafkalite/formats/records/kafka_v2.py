@@ -377,15 +377,15 @@ def _headers(data: bytes, at: int, end: int, budget: Budget, max_count: int) -> 
     return tuple(headers), at
 
 
-def _varint(data: bytes, at: int, greatest: int) -> tuple[int, int]:
+def _varint(data: bytes, at: int, maximum: int) -> tuple[int, int]:
     """Read the unsigned number (still in zigzag form) that starts at `at`; return it and its end."""
     number = shift = 0
     while True:
         group = data[at]
         at += 1
         number |= (group & 0x7F) << shift
-        if number > greatest or shift >= greatest.bit_length():
-            raise ValueError(f"has a varint that exceeds {greatest}")
+        if number > maximum or shift >= maximum.bit_length():
+            raise ValueError(f"has a varint that exceeds {maximum}")
         if group < 0x80:
             return number, at
         shift += 7

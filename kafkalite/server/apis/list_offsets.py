@@ -22,7 +22,7 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import Limits
 from kafkalite.server.logs.leader_epoch import epoch_error_code
-from kafkalite.server.logs.partition_log import EARLIEST, GREATEST_TIMESTAMP, LATEST
+from kafkalite.server.logs.partition_log import EARLIEST, LATEST, MAX_TIMESTAMP
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import READS, SCANS
 
@@ -32,7 +32,7 @@ EARLIEST_PENDING_UPLOAD: Final = -6
 FIRST_VERSIONS: Final = {
     LATEST: 0,
     EARLIEST: 0,
-    GREATEST_TIMESTAMP: 7,
+    MAX_TIMESTAMP: 7,
     EARLIEST_LOCAL: 8,
     LATEST_REMOTE: 9,
     EARLIEST_PENDING_UPLOAD: 11,

@@ -59,7 +59,7 @@ from kafkalite.system import clock
 
 LATEST: Final = -1
 EARLIEST: Final = -2
-GREATEST_TIMESTAMP: Final = -3
+MAX_TIMESTAMP: Final = -3
 """Kafka's special timestamps: the end, the start, and the record with the greatest timestamp."""
 NO_TIMESTAMP: Final = -1
 NO_OFFSET: Final = -1
@@ -436,7 +436,7 @@ class PartitionLogs:
     def list_offset(
         self, topic: TopicState, partition: int, timestamp_ms: int, *, reads_committed: bool = False
     ) -> ListedOffset:
-        """Find the first record at or after a timestamp, or at `EARLIEST`, `LATEST` or `GREATEST_TIMESTAMP`.
+        """Find the first record at or after a timestamp, or at `EARLIEST`, `LATEST` or `MAX_TIMESTAMP`.
 
         With `reads_committed`, the partition ends at its last stable offset. Raises `UnknownTopicError` or
         `UnknownPartitionError`.
@@ -449,8 +449,8 @@ class PartitionLogs:
             end = retrying(engine.read, self.transactions.stable_end, topic, partition, end)
         if timestamp_ms == LATEST:
             return ListedOffset(end)
-        if timestamp_ms == GREATEST_TIMESTAMP:
-            timestamp_ms, _ = timestamps.greatest(engine, topic.log_id(partition), end)
+        if timestamp_ms == MAX_TIMESTAMP:
+            timestamp_ms, _ = timestamps.max_timestamp(engine, topic.log_id(partition), end)
         offset, found_ms = log_reader.first_since(engine, topic, partition, timestamp_ms)
         return ListedOffset(NO_OFFSET) if found_ms is None or offset >= end else ListedOffset(offset, found_ms)
 

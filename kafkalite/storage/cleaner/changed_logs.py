@@ -94,13 +94,13 @@ class _Update:
             disk.step("index commit")
         return log_id
 
-    def _some(self, rows: Iterator[T], at_least: int = 1) -> tuple[list[T], bool]:
+    def _some(self, rows: Iterator[T], min_count: int = 1) -> tuple[list[T], bool]:
         """Return as many rows as this transaction may still process, and whether these are all."""
         found, passed = [], self._deadline.passed
         for row in rows:
             found.append(row)
             self._left -= 1
-            if (self._left <= 0 or passed()) and len(found) >= at_least:
+            if (self._left <= 0 or passed()) and len(found) >= min_count:
                 self._left = 0
                 return found, False
         return found, True

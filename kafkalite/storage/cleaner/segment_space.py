@@ -105,11 +105,11 @@ def worth_moving(
     """
     used = sum(sizes[number] for number in live)
     slack = max(sizes.values(), default=0)
-    most = sum(live.values()) / min_live_ratio + slack if min_live_ratio else used
+    max_bytes = sum(live.values()) / min_live_ratio + slack if min_live_ratio else used
     chosen = set()
     for number in sorted(live, key=lambda number: live[number] / sizes[number]):
         share = live[number] / sizes[number]
-        if share >= min_live_ratio or (used <= most and share > NEGLIGIBLE_RATIO and not is_short):
+        if share >= min_live_ratio or (used <= max_bytes and share > NEGLIGIBLE_RATIO and not is_short):
             break
         chosen.add(number)
         used -= sizes[number] - live[number]
@@ -150,9 +150,9 @@ def squeeze_segments(engine: Engine, *, evicts: bool = False) -> FreedSpace:
             break
     for log_id in range(CATALOG_LOG + 1, FIRST_USER_LOG) if not engine.is_following else ():
         if (totals := _totals(engine, log_id)).size > segment.FIRST_SIZE:
-            most = sum(record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
+            max_bytes = sum(record_sizes(engine, log_id)) + segment.FIRST_SIZE // 2
             with contextlib.suppress(StoreFullError, CorruptRecordError):
-                while _totals(engine, log_id).size > most and _trim_oldest_segment(engine, log_id, totals.end):
+                while _totals(engine, log_id).size > max_bytes and _trim_oldest_segment(engine, log_id, totals.end):
                     freed += (space := free_segments(engine, is_short=True, evicts=evicts)).freed
     return space._replace(freed=freed)
 

@@ -68,7 +68,7 @@ def _before(transaction: lmdb.Transaction, log_id: int, offset: int, start: int)
     return row.max_timestamp if row and row.last_offset >= start else NO_TIMESTAMP
 
 
-def greatest(engine: Engine, log_id: int, end: int = index.OFFSET_MAX) -> tuple[int, int | None]:
+def max_timestamp(engine: Engine, log_id: int, end: int = index.OFFSET_MAX) -> tuple[int, int | None]:
     """Return the greatest timestamp before offset `end`, and an offset in the first batch whose row exceeds it."""
     with engine.reading, engine.snapshot() as transaction:
         start, _ = index.log_bounds(transaction, log_id)
@@ -111,7 +111,7 @@ def _lower(engine: Engine, log_id: int) -> None:
             index.set_timestamp(transaction, log_id, row, min(latest, row.max_timestamp))
         return rows[-1].last_offset + 1 if len(rows) == ROWS_PER_STEP + extra else None
 
-    offset, end = greatest(engine, log_id)[1], index.OFFSET_MAX
+    offset, end = max_timestamp(engine, log_id)[1], index.OFFSET_MAX
     while offset is not None:
         appended, end = end, engine.read(Snapshot.log_end_offset, log_id)
         offset = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, step, offset, appended)

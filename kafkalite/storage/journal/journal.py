@@ -264,11 +264,11 @@ class Journal:
         found = frame.decode(self._whole(position), segment.byte_of(position), position)
         return found.previous if found else None
 
-    def commits(self, position: int, end: int, most: int) -> tuple[int, bytes, int]:
+    def commits(self, position: int, end: int, max_bytes: int) -> tuple[int, bytes, int]:
         """Return the next whole commits for a replica that ends at `position`: where they begin, their bytes, and their
         end.
 
-        They lie in one segment, whose header comes first if the replica does not have it. They have about `most` bytes.
+        They lie in one segment, whose header comes first if the replica does not have it. They have about `max_bytes`.
         Raises `CorruptRecordError` if the journal no longer has them.
         """
         start, following = position, self._following(position, end)
@@ -279,7 +279,7 @@ class Journal:
             raise CorruptRecordError(f"the journal after {position:#x} is incomplete: the cleaner has freed a part")
         stop = following.predecessor if following is not None else end
         at = whole = start
-        while at < stop and (at - position < most or whole == start):
+        while at < stop and (at - position < max_bytes or whole == start):
             magic, _, flags, _, _, length, _, _ = frame.HEAD.unpack(self.read(at, frame.HEAD.size))
             if magic != frame.MAGIC:
                 raise CorruptRecordError(f"the journal has no frame at {at:#x} any more")
@@ -383,12 +383,12 @@ def _make_room(size: int) -> None:
     journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
     room = (disk.address_space_limit() or sys.maxsize) // ADDRESS_SPACE_SHARE - size
     while True:
-        most = max(journals, key=len)
+        largest = max(journals, key=len)
         is_short = sum(len(one.data) for maps in journals for one in list(maps.values())) > room
-        if not (most and is_short) and (len(most) < 2 or sum(map(len, journals)) < MAX_MAPS):
+        if not (largest and is_short) and (len(largest) < 2 or sum(map(len, journals)) < MAX_MAPS):
             return
-        for number in list(most)[:1]:  # another thread may have closed it meanwhile
-            most.pop(number, None)
+        for number in list(largest)[:1]:  # another thread may have closed it meanwhile
+            largest.pop(number, None)
 
 
 def valid_frames(data: bytes | memoryview, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:

@@ -155,15 +155,15 @@ def byte_of(position: int) -> int:
     return position & BYTE_MASK
 
 
-def next_size(current: int, needed: int, greatest: int) -> int:
+def next_size(current: int, needed: int, max_size: int) -> int:
     """Return the size of the segment after one of `current` bytes: twice as large, up to the maximum, or as large as
     needed.
     """
-    size = max(FIRST_SIZE, min(2 * current, greatest), HEADER_SIZE + needed)
+    size = max(FIRST_SIZE, min(2 * current, max_size), HEADER_SIZE + needed)
     return -(-size // UNIT) * UNIT
 
 
-def least_size(needed: int) -> int:
+def min_size_for(needed: int) -> int:
     """Return the size of the smallest segment with room for `needed` bytes."""
     return next_size(0, needed, 0)
 
@@ -212,8 +212,8 @@ class Segments(Protocol):
     def used_bytes(self) -> int:
         """Return the disk space of the superblock and all segments."""
 
-    def fit(self, least: int, most: int, room: int) -> int:
-        """Return the best size from `least` to `most` for a segment that adds at most `room` bytes; 0 if none fits."""
+    def fit(self, min_size: int, max_size: int, room: int) -> int:
+        """Return the best size within the limits for a segment that adds at most `room` bytes; 0 if none fits."""
 
 
 class Root:
@@ -365,8 +365,8 @@ class DirectorySegments:
         names = filter(_FILE_NAME.fullmatch, disk.names_in(self.root.file().fd))
         return superblock.SIZE + sum(disk.path_size(directory / name) for name in names)
 
-    def fit(self, least: int, most: int, room: int) -> int:
-        return min(most, room - room % UNIT) if room >= least else 0
+    def fit(self, min_size: int, max_size: int, room: int) -> int:
+        return min(max_size, room - room % UNIT) if room >= min_size else 0
 
     def path(self, number: int) -> Path:
         """Return a segment's path, unless the store was moved since it was opened."""
@@ -556,12 +556,12 @@ class SingleFileSegments:
         taken = superblock.SIZE + sum(one.size for one in ranges if one.number != FREE)
         return taken, max(taken, disk.used_bytes(self.root.current_path()))
 
-    def fit(self, least: int, most: int, room: int) -> int:
+    def fit(self, min_size: int, max_size: int, room: int) -> int:
         """A smaller segment is better than a longer file. Holes count as used if the file must be extended."""
         file, ranges = self.root.file(), self._ranges()
         taken, used = self._usage(ranges)
         *runs, (last, length) = self._free_runs(file.fd, ranges)
-        longest = max(end - start for start, end in [*runs, (last, length)])
-        reused = min(most, longest, room + used - taken)
-        size = reused if reused >= least else min(most, room + min(0, used - length) + length - last)
-        return size - size % UNIT if size >= least else 0
+        largest_range = max(end - start for start, end in [*runs, (last, length)])
+        reused = min(max_size, largest_range, room + used - taken)
+        size = reused if reused >= min_size else min(max_size, room + min(0, used - length) + length - last)
+        return size - size % UNIT if size >= min_size else 0

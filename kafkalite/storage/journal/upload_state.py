@@ -79,14 +79,14 @@ def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room
     kept = set[int]()
     for path, state in _states(place, store_id):
         needed = [number for number in dead if state.needed and number >= segment.number_of(state.needed)]
-        most = state.max_bytes if has_room else 0
-        if sum(dead[number] for number in needed) <= most:
+        max_bytes = state.max_bytes if has_room else 0
+        if sum(dead[number] for number in needed) <= max_bytes:
             kept.update(needed)
         else:
             rarely.warning(
                 "a continuous backup of %s lags so far that more than %d bytes of deleted records were kept for it. "
                 "They are freed, and it will need a new snapshot. If that backup is no longer used, delete %s",
-                place.path, most, path,
+                place.path, max_bytes, path,
             )  # fmt: skip
     return kept
 
@@ -96,13 +96,13 @@ def lag(place: Place, store_id: bytes, tail: int, sizes: Mapping[int, int]) -> t
 
     `sizes` has the size of each segment in use.
     """
-    behind = [state for _, state in _states(place, store_id)]
-    if not behind:
+    lagging = [state for _, state in _states(place, store_id)]
+    if not lagging:
         return None, None
-    behind = [state for state in behind if state.uploaded != tail]
-    if not behind:
+    lagging = [state for state in lagging if state.uploaded != tail]
+    if not lagging:
         return 0.0, 0
-    start = min(state.uploaded if state.uploaded < tail else 0 for state in behind)
+    start = min(state.uploaded if state.uploaded < tail else 0 for state in lagging)
     ranges = ((segment.position_of(number, 0), size) for number, size in sizes.items())
     missing = sum(max(0, min(first + size, tail) - max(first, start)) for first, size in ranges)
-    return max(0, clock.now_ms() - min(state.time_ms for state in behind)) / 1000, missing
+    return max(0, clock.now_ms() - min(state.time_ms for state in lagging)) / 1000, missing

@@ -30,8 +30,8 @@ from kafkalite.mirror import Mirror
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.logs.partition_log import (
     EARLIEST,
-    GREATEST_TIMESTAMP,
     LATEST,
+    MAX_TIMESTAMP,
     Appended,
     FetchedPartition,
     FetchRange,
@@ -396,11 +396,11 @@ def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> Non
 
 def test_offsets_by_time(store: kafkalite.Store, logs: PartitionLogs) -> None:
     topic = state(store)
-    assert logs.list_offset(topic, 0, GREATEST_TIMESTAMP) == ListedOffset(-1)
+    assert logs.list_offset(topic, 0, MAX_TIMESTAMP) == ListedOffset(-1)
     append(logs, store, sent(b"a", b"b", timestamp_deltas=[0, 50]), sent(b"c", base_timestamp=1_020))
     store.topic("t").append(b"d", partition=0, timestamp_ms=2_000)
     store.topic("t").append(b"e", partition=0, timestamp_ms=1_500)
-    asked = (EARLIEST, LATEST, GREATEST_TIMESTAMP, 0, 1_001, 1_050, 1_051, 2_001)
+    asked = (EARLIEST, LATEST, MAX_TIMESTAMP, 0, 1_001, 1_050, 1_051, 2_001)
     found = [logs.list_offset(topic, 0, stamp) for stamp in asked]
     assert found == [(0, -1), (5, -1), (3, 2_000), (0, 1_000), (1, 1_050), (1, 1_050), (3, 2_000), (-1, -1)]
 

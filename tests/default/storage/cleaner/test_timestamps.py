@@ -56,7 +56,7 @@ def verify(store: Store) -> None:
     engine = engine_of(store)
     for _ in ("before a cleaning", "after it"):
         logs = pytest.importorskip("kafkalite.server.logs.partition_log")
-        assert logs.PartitionLogs(engine).list_offset(engine.topic("t"), 0, logs.GREATEST_TIMESTAMP)[:2] == (5, 90)
+        assert logs.PartitionLogs(engine).list_offset(engine.topic("t"), 0, logs.MAX_TIMESTAMP)[:2] == (5, 90)
         assert store.check().problems == []
         cleaner_of(engine).clean()
     assert max(row.max_timestamp for row in published.forward(engine, LOG)) == 90
