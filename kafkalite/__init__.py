@@ -55,9 +55,10 @@ from kafkalite.version import __version__
 if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
-    from kafkalite.api.retries import Backoff, Defer, DoNotRetry, RetryAfter
+    from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
+    from kafkalite.common.backoff import Backoff
     from kafkalite.local.vacuum import vacuum
     from kafkalite.server.controlled import ControlledServer
     from kafkalite.server.server import Server, serve
@@ -122,7 +123,7 @@ __all__ = [
 ]
 
 _LAZY = {
-    "Backoff": "kafkalite.api.retries",
+    "Backoff": "kafkalite.common.backoff",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.server.controlled",
     "DeadLetter": "kafkalite.api.dead_letters",

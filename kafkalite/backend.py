@@ -384,7 +384,6 @@ class Member(Protocol[P]):
 
 MAX_DELIVERY_COUNT: Final = 2**15 - 1
 MAX_ACQUIRE_TIMEOUT_MS: Final = 3_600_000
-MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
 
 
 class AcknowledgeType(StrEnum):

@@ -19,6 +19,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 INT32_MAX: Final = 2**31 - 1
+MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
 INT64_MAX: Final = 2**63 - 1
 ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
 MAX_RECORD_BYTES: Final = GIB // 2

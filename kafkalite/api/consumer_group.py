@@ -30,10 +30,10 @@ from kafkalite.api.batches import RecordBatch, Runs, decode_batch
 from kafkalite.api.groups.in_flight import ConfirmAtEnd, InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
-from kafkalite.api.retries import Backoff
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.common import calls
+from kafkalite.common.backoff import Backoff
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.offsets import check_offsets, check_partition
@@ -78,9 +78,8 @@ POLL: Final = "poll"
 """The requester of every `poll`, so that each call confirms the records of the previous one."""
 ANY_REQUESTER: Final = "anybody"
 """The requester after an error was raised: any later request confirms the record, even from a new loop."""
-REWIND_SECONDS: Final = 1.0
-MAX_REWIND_SECONDS: Final = 15.0
-"""The timeout of an attempt to rewind doubles up to this. A poll's own timeout may be too short for a slow disk."""
+REWIND_TIMEOUTS: Final = Backoff(initial=1, factor=2, maximum=15, jitter=0)
+"""The timeout of each attempt to rewind. A poll's own timeout may be too short for a slow disk."""
 REWIND_BACKOFF_SECONDS: Final = 0.1
 _UNAVAILABLE: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
 _ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
@@ -140,7 +139,7 @@ class ConsumerGroup(Generic[K, V]):
         """The member whose offsets an open transaction will commit."""
         self._in_doubt: Mapping[Any, int] | None = None
         """While the member has to rewind: the offsets that its last commit may have stored."""
-        self._rewind_seconds, self._resolving = REWIND_SECONDS, calls.Resumable()
+        self._rewind_attempt, self._resolving = 1, calls.Resumable()
         self._rewinding = Outage("rewinding a member of a consumer group")
         self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
@@ -703,10 +702,10 @@ class ConsumerGroup(Generic[K, V]):
             self._begin_rewind(offsets)
             if not offsets:
                 with contextlib.suppress(*_UNAVAILABLE), _Call(self):
-                    self._rewind(REWIND_SECONDS)
+                    self._rewind(REWIND_TIMEOUTS.initial)
 
     def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
-        self._in_doubt, self._rewind_seconds, self._resolving = in_doubt, REWIND_SECONDS, calls.Resumable()
+        self._in_doubt, self._rewind_attempt, self._resolving = in_doubt, 1, calls.Resumable()
         self._interrupt()
         self._in_flight = self._taking = None
 
@@ -732,10 +731,10 @@ class ConsumerGroup(Generic[K, V]):
         while not self._stop_requested:
             lifecycle.before_waiting()
             try:
-                self._rewind(self._rewind_seconds)
+                self._rewind(REWIND_TIMEOUTS.delay(self._rewind_attempt))
             except KafkaTimeoutError as error:
                 self._rewinding.fail(error)
-                self._rewind_seconds = min(2 * self._rewind_seconds, MAX_REWIND_SECONDS)
+                self._rewind_attempt += 1
             else:
                 self._rewinding.end()
                 return True

@@ -13,11 +13,10 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
-from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, Backoff, expires_within
+from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
 from kafkalite.api.topic import Topic
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
-    MAX_DELAY_MS,
     MAX_DELIVERY_COUNT,
     AcknowledgeType,
     ShareConfig,
@@ -25,6 +24,8 @@ from kafkalite.backend import (
     Source,
 )
 from kafkalite.common import calls
+from kafkalite.common.backoff import Backoff
+from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition

@@ -9,6 +9,7 @@ from typing import Final, Self
 from kafkalite.api.store import Store, check_writable, engine_of
 from kafkalite.backup.bucket import Bucket
 from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
     AuthenticationError,
     BackupConflictError,
@@ -235,6 +236,7 @@ class Uploader:
                 self.release()
 
     def _follow(self) -> None:
+        backoff = Backoff(initial=min(self._interval, MAX_BACKOFF), factor=2, maximum=MAX_BACKOFF, jitter=0)
         last_rounds = 2  # as in `sync`
         while last_rounds and not self._closing.passed():
             is_last, pause = self._stopping.is_set(), Deadline(self._interval)
@@ -244,7 +246,7 @@ class Uploader:
                 self._report(error)
                 if is_last or self._error is not None:
                     return
-                self._pause(min(self._interval * 2 ** min(self._failures - 1, 20), MAX_BACKOFF))
+                self._pause(backoff.delay(self._failures))
                 continue
             if self._failures and not self._engine.is_following:
                 self._outage.end()

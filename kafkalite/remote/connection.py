@@ -17,6 +17,7 @@ from struct import Struct as Layout
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.common import calls
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
@@ -65,8 +66,7 @@ PROBE_SECONDS: Final = 2.0
 """Seconds without a byte between the checks that a link's broker still leads."""
 MIN_RATE: Final = 100_000
 """Bytes per second. A request or response gets more time for its size at this rate."""
-MIN_BACKOFF: Final = 0.01
-MAX_BACKOFF: Final = 0.25
+BACKOFF: Final = Backoff(initial=0.01, factor=2, maximum=0.25, jitter=0)
 MAX_IDLE_LINKS: Final = 16
 MAX_RESPONSE_BYTES: Final = 1 << 30
 RECEIVE_BYTES: Final = 1 << 20
@@ -160,7 +160,7 @@ class BrokerLink:
         probe = self.probe if silence >= SILENCE_TIMEOUT else None  # a probe's own requests have less
         unconfirmed, pause = Deadline(SILENCE_TIMEOUT if probe else None), Deadline(PROBE_SECONDS)
         while True:
-            self._socket.settimeout(_seconds(end, min(pause.left(), unconfirmed.left()) or MIN_BACKOFF))
+            self._socket.settimeout(_seconds(end, min(pause.left(), unconfirmed.left()) or BACKOFF.initial))
             try:
                 return move(argument)
             except TimeoutError as error:
@@ -486,7 +486,7 @@ class Retries:
         self._cutoff = Deadline(calls.allowance())
         self.error: BaseException | None = None
         self._connection = connection
-        self._backoff = 0.0
+        self._failures, self._delay = 0, 0.0  # the first retry is immediate
 
     def __enter__(self) -> None:
         pass
@@ -502,10 +502,11 @@ class Retries:
 
     def wait(self) -> None:
         """Back off before the next attempt. Raises `KafkaTimeoutError` at the deadline, and `ClosedError`."""
-        clock.sleep(min(self._backoff, self.deadline.left(), self._cutoff.left()))
-        self._backoff = min(MAX_BACKOFF, 2 * self._backoff or MIN_BACKOFF)
+        clock.sleep(min(self._delay, self.deadline.left(), self._cutoff.left()))
+        self._failures += 1
+        self._delay = BACKOFF.delay(self._failures)
         self._connection.check_open()
-        if self._backoff == MAX_BACKOFF and self.error is not None:  # one closed connection is not an outage
+        if self._delay == BACKOFF.maximum and self.error is not None:  # one closed connection is not an outage
             self._connection.outage.fail(self.error)
         if self.deadline.passed() or self._cutoff.passed():
             raise calls.timed_out(

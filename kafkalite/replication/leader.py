@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
     CorruptRecordError,
     KafkaliteError,
@@ -68,7 +69,7 @@ ISOLATION_SECONDS: Final = 4.0
 """A host that has reached neither etcd nor the other end of replication for this long is isolated."""
 RETAIN_SECONDS: Final = 60.0
 """How long segments are retained for a replica that is lagging and not catching up."""
-MAX_COPY_PAUSE: Final = 30.0
+COPY_BACKOFF: Final = Backoff(initial=1, factor=2, maximum=30, jitter=0)
 """After a failed copy the leader pauses, twice as long each time, so that its cleaner can free segments."""
 CONFIRM_TIMEOUT: Final = 10.0
 """Seconds that a commit waits while no follower makes progress."""
@@ -403,7 +404,7 @@ class _Peer:
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
-        self._copy_pause, self._offered = 1.0, list[Any]()
+        self._copy_attempt, self._offered = 1, list[Any]()
         self._outage = Outage(f"replicating to {member.name}")
         self._announced = self.round = 0
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
@@ -505,7 +506,7 @@ class _Peer:
             self.copy, self._announced = copy, 0
             self._record_answer(common.position, end.position, 0)
             self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
-        self._is_copying, self._copy_pause = False, 1.0
+        self._is_copying, self._copy_attempt = False, 1
         return True
 
     def _replace(self, connection: ReplicationConnection, tail: Mapping[str, Any]) -> None:
@@ -520,12 +521,12 @@ class _Peer:
             self._retention.release()
             connection.disconnect()
             with leader.changed:
-                leader.changed.wait_for(lambda: leader.ended, self._copy_pause)
-            self._copy_pause = min(2 * self._copy_pause, MAX_COPY_PAUSE)
+                leader.changed.wait_for(lambda: leader.ended, COPY_BACKOFF.delay(self._copy_attempt))
+            self._copy_attempt += 1
         else:
             log().info("%s is receiving a full copy", self.member.name)
             self._retention.begin(leader.rules.published.position, FREEING_TIMEOUT)
-            self._copy_pause = self._copy_pause if offered == self._offered else 1.0
+            self._copy_attempt = self._copy_attempt if offered == self._offered else 1
             self._is_copying, self._offered = True, offered
             with leader.changed:
                 intact = [host for host, is_intact in leader.online_hosts().items() if is_intact]

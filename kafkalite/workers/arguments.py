@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.api.retries import Backoff, backoff_of
+from kafkalite.common.backoff import Backoff, backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.interpreter import prepare_workers
 from kafkalite.workers.messages import Handling, Job

@@ -12,7 +12,8 @@ from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol
 
 from kafkalite.api.handle import Owner
-from kafkalite.api.retries import Backoff, Defer, DoNotRetry, RetryAfter
+from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, text_of
 from kafkalite.model import Record
 from kafkalite.noop import always

@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_batch
 from kafkalite.api.consumer_group import Callback, ConsumerGroup, Ends
-from kafkalite.api.retries import Backoff
 from kafkalite.backend import Fetched, Subscription
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import TopicPartition

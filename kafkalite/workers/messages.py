@@ -20,8 +20,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from kafkalite.api.retries import Backoff
 from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, Subscription
+from kafkalite.common.backoff import Backoff
 from kafkalite.model import Record, TopicPartition
 
 STARTED, HANDLED, RETRIED, LETTERS, FETCH_MS, RECALLS, FINISHED_COUNT, FINISHED = range(8)

@@ -34,9 +34,9 @@ from multiprocessing.connection import wait
 from typing import Any, Final, Literal
 
 from kafkalite.api.groups.subscription import CHOICES
-from kafkalite.api.retries import Backoff
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
 from kafkalite.system import clock, descriptors, disk, greenlets, signals

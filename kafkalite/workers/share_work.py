@@ -9,9 +9,10 @@ A member cannot outlive one of its topics. If one is deleted, the worker exits, 
 import logging
 from typing import Any, Final
 
-from kafkalite.api.retries import MIN_DEFERRAL, Backoff
+from kafkalite.api.retries import MIN_DEFERRAL
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.backend import AcknowledgeType, Backend, ShareConfig
+from kafkalite.common.backoff import Backoff
 from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import Record, ShareRecord, TopicPartition

@@ -22,7 +22,7 @@ then somewhere in that window, so the next owner marks each of its records.
 import re
 from typing import Final, NamedTuple
 
-from kafkalite.api.retries import Backoff
+from kafkalite.common.backoff import Backoff
 from kafkalite.system import clock
 from kafkalite.workers.messages import Turn, TurnRequest
 from kafkalite.workers.slot import Slot

@@ -24,12 +24,12 @@ from rich.live import Live
 from rich.text import Text
 
 import kafkalite
-from kafkalite.api.retries import backoff_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.commands.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand, log_screen
+from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
 from kafkalite.workers import PoolStatus, pool

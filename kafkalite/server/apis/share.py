@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
-    MAX_DELAY_MS,
     Acknowledgement,
     AcknowledgeType,
     AcquiredBatch,
@@ -19,7 +18,7 @@ from kafkalite.backend import (
     ShareEnds,
     Source,
 )
-from kafkalite.config import MIB
+from kafkalite.config import MAX_DELAY_MS, MIB
 from kafkalite.errors import FencedMemberError, InvalidRequestError, KafkaliteError, NotLeaderError, UnsupportedError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records import envelope, native

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kafkalite import Backoff, RetryAfter
-from kafkalite.api.retries import backoff_of
+from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import clock
 
