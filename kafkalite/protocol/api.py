@@ -33,13 +33,17 @@ class Api(NamedTuple):
     flexible: int
     """The first flexible version."""
 
+    def has_version(self, version: int) -> bool:
+        """Return whether kafkalite speaks this version."""
+        return self.first <= version <= self.last
+
     def decode_request(self, frame: bytes | memoryview, at: int, version: int) -> Any:
         """Return the body of a request, after its header; raises `InvalidRequestError` if it is malformed."""
         return self.decode_counting(frame, at, version, MAX_ITEMS)[0]
 
     def decode_counting(self, frame: bytes | memoryview, at: int, version: int, max_items: int) -> tuple[Any, int]:
         """Like `decode_request`, for at most `max_items` array items and tagged fields. Also returns their number."""
-        assert self.first <= version <= self.last, f"{self.request.__name__} has no version {version}"
+        assert self.has_version(version), f"{self.request.__name__} has no version {version}"
         request = object.__new__(self.request)
         try:
             _, items = fill_counting(request, (self.request, version, version >= self.flexible), frame, at, max_items)

@@ -92,7 +92,7 @@ class ClientConnection:
         endpoint, version = ENDPOINTS.get(header.api_key), header.api_version
         if endpoint is None:
             raise UnsupportedError(f"it sent a request of API {header.api_key}, which is not served")
-        api, is_known = endpoint.api, endpoint.serves(version)
+        api, is_known = endpoint.api, endpoint.api.has_version(version)
         if not is_known and api is not API_VERSIONS:
             first, last = api.first, api.last
             raise UnsupportedError(f"it sent {api.request.__name__} {version}, where {first} to {last} are served")
@@ -147,16 +147,16 @@ class ClientConnection:
 
     def _decode(self, endpoint: Endpoint, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
         """Return a request's message and its thread pool. Raises `InvalidRequestError` if it exceeds a limit."""
-        api, limits = endpoint.api, endpoint.limits
-        if limits.max_bytes is not None and len(request) > limits.max_bytes:
+        api = endpoint.api
+        if endpoint.max_bytes is not None and len(request) > endpoint.max_bytes:
             raise InvalidRequestError(
-                f"it sent a {api.request.__name__} of {len(request)} bytes, where {limits.max_bytes} are allowed"
+                f"it sent a {api.request.__name__} of {len(request)} bytes, where {endpoint.max_bytes} are allowed"
             )
-        message, items = api.decode_counting(request, at, version, limits.max_items)
-        if limits.merges_repeats:
+        message, items = api.decode_counting(request, at, version, endpoint.max_items)
+        if endpoint.merges_repeats:
             without_repeats(message)
         self._turn_items += 1 + items + len(request) // KIB
-        return message, limits.pool_for(items, len(request))
+        return message, endpoint.pool_for(items, len(request))
 
     async def _respond(self) -> None:
         """Send the pending responses, in the order of their requests."""

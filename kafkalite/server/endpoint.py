@@ -1,31 +1,40 @@
-"""The declaration with which each module of `server.apis` ends: everything the server knows about one API."""
+"""The decorator of each handler in `server.apis`: everything the server knows about one API."""
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
-from functools import cached_property
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, Self
 
 from kafkalite.protocol.api import Api
 from kafkalite.server.call import Call
-from kafkalite.server.limits import Limits
+from kafkalite.server.limits import (
+    LARGE_BYTES,
+    LARGE_ITEMS,
+    LARGE_REQUEST_POOLS,
+    MAX_REQUEST_BYTES,
+    MAX_REQUEST_ITEMS,
+)
 from kafkalite.server.security.permissions import RequiredPermissions
 
 Handler = Callable[[Any, Call], Any]
 """Takes a request and returns its response, or None to send no response. It may be a coroutine function."""
 
 
-@dataclass(frozen=True)
+@dataclass
 class Endpoint:
     """An API as the server serves it."""
 
     api: Api
     """The handler implements all of its versions. ApiVersions advertises them."""
-    handler: Handler
-    _: KW_ONLY
     permissions: RequiredPermissions
     """The operation that the API needs on each type of resource. The handler names the resources (`Call.check`)."""
-    limits: Limits
+    pool: str
+    """The thread pool that `Call.run` uses."""
+    _: KW_ONLY
+    max_items: int = MAX_REQUEST_ITEMS
+    max_bytes: int | None = MAX_REQUEST_BYTES
+    """None leaves it to `socket_request_max_bytes`."""
+    merges_repeats: bool = False
     quota: str | None = None
     """The quota that the API counts against: request bytes for `PRODUCER`, response bytes for `CONSUMER`."""
     needs_login: bool = True
@@ -36,11 +45,11 @@ class Endpoint:
     is_long_poll: bool = False
     """Whether the handler waits for records. The login is checked again afterward: a first user may have been added."""
 
-    @cached_property
-    def is_blocking(self) -> bool:
-        """Whether the handler is a plain function, which runs in the request's thread pool."""
-        return not iscoroutinefunction(self.handler)
+    def __call__(self, handler: Handler) -> Self:
+        """Set the handler. A plain function is blocking, and runs in the request's thread pool."""
+        self.handler, self.is_blocking = handler, not iscoroutinefunction(handler)
+        return self
 
-    def serves(self, version: int) -> bool:
-        """Return whether the handler implements this version."""
-        return self.api.first <= version <= self.api.last
+    def pool_for(self, items: int, size: int) -> str:
+        """Return the pool for a request with this many items and bytes."""
+        return LARGE_REQUEST_POOLS.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool

@@ -72,21 +72,6 @@ def run_limited(work: Callable[[], Any]) -> Any:
     return Budget(READ_ENTRIES, READ_BYTES).run(gil.sharing, work)
 
 
-class Limits(NamedTuple):
-    """The limits of one API."""
-
-    pool: str
-    """The thread pool that `Call.run` uses."""
-    max_items: int = MAX_REQUEST_ITEMS
-    max_bytes: int | None = MAX_REQUEST_BYTES
-    """None leaves it to `socket_request_max_bytes`."""
-    merges_repeats: bool = False
-
-    def pool_for(self, items: int, size: int) -> str:
-        """Return the pool for a request with this many items and bytes."""
-        return LARGE_REQUEST_POOLS.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
-
-
 _IDENTIFYING_FIELDS: Final = {
     *("name", "topic", "topic_name", "topic_id", "partition", "partition_index"),
     *("group_id", "resource_type", "resource_name"),

@@ -1,7 +1,7 @@
-"""The handlers, one module per API. Each module ends with its `ENDPOINT`, and is not listed anywhere else.
+"""The handlers, one module per API. A handler has its module's name and an `@Endpoint`, and is not listed elsewhere.
 
 To add an API, add its table to `protocol.apis` and a module here. A handler that is a coroutine function runs in the
-event loop, and a plain function in the thread pool of its `Limits`.
+event loop, and a plain function in the thread pool of its `Endpoint`.
 """
 
 from collections.abc import Mapping
@@ -11,7 +11,9 @@ from typing import Final
 
 from kafkalite.server.endpoint import Endpoint
 
-_DECLARED: Final[list[Endpoint]] = [import_module(f"{__name__}.{one.name}").ENDPOINT for one in iter_modules(__path__)]
+_DECLARED: Final[list[Endpoint]] = [
+    getattr(import_module(f"{__name__}.{one.name}"), one.name) for one in iter_modules(__path__)
+]
 ENDPOINTS: Final[Mapping[int, Endpoint]] = {one.api.key: one for one in sorted(_DECLARED, key=lambda one: one.api.key)}
 """All served APIs, by key."""
 assert ENDPOINTS, f"this build lacks the modules of {__name__}: include all submodules of kafkalite"

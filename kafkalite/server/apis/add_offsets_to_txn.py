@@ -12,13 +12,13 @@ from kafkalite.protocol.apis.add_offsets_to_txn import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
 FIRST_WITH_PRODUCER_FENCED: Final = 2
 
 
+@Endpoint(ADD_OFFSETS_TO_TXN, {"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"}, COMMITS)
 async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> AddOffsetsToTxnResponse:
     """Add the group to the transaction."""
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
@@ -35,11 +35,3 @@ async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> Add
         code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return AddOffsetsToTxnResponse(error_code=code)
     return AddOffsetsToTxnResponse(error_code=0)
-
-
-ENDPOINT = Endpoint(
-    ADD_OFFSETS_TO_TXN,
-    add_offsets_to_txn,
-    permissions={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"},
-    limits=Limits(COMMITS),
-)

@@ -18,13 +18,13 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of, fencing_code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
 FIRST_WITH_PRODUCER_FENCED: Final = 2
 
 
+@Endpoint(ADD_PARTITIONS_TO_TXN, {"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"}, COMMITS)
 async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
     codes = await call.run(_add, request, call)
@@ -64,11 +64,3 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
             topic_partitions, fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         )
     return codes
-
-
-ENDPOINT = Endpoint(
-    ADD_PARTITIONS_TO_TXN,
-    add_partitions_to_txn,
-    permissions={"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"},
-    limits=Limits(COMMITS),
-)

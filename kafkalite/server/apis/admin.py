@@ -25,7 +25,7 @@ from kafkalite.protocol.signatures import TopicDescription, TopicReference, sign
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import identified_topic, on_leader
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.logs.topics import MAX_QUOTED, PartitionBudget, check_may_trim, check_partition_count
 from kafkalite.stats import PartitionStats
 from kafkalite.storage import catalog_changes, delayed
@@ -50,6 +50,14 @@ class Method(NamedTuple):
     """Returns the method's result. It gets a topic as a `TopicState`."""
 
 
+@Endpoint(
+    ADMIN,
+    {"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
+    MAINTENANCE,
+    max_items=MAX_FILTERS,
+    max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB,
+    quota=CONSUMER,
+)
 async def admin(request: AdminRequest, call: Call) -> AdminResponse:
     """Run one method."""
     method = METHODS.get(request.method)
@@ -261,11 +269,3 @@ _ROWS: Final = (
 )
 # fmt: on
 METHODS: Final[Mapping[str, Method]] = {signature_of(one.declaration).name: one for one in _ROWS}
-
-ENDPOINT = Endpoint(
-    ADMIN,
-    admin,
-    permissions={"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
-    limits=Limits(MAINTENANCE, max_items=MAX_FILTERS, max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB),
-    quota=CONSUMER,
-)

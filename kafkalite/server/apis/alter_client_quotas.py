@@ -16,11 +16,12 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.storage.access.quotas import alter_quotas
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(ALTER_CLIENT_QUOTAS, {"CLUSTER": "ALTER_CONFIGS"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
 def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:
     """Alter the quotas, with a result for each entity."""
     entries = [_alter(one, call, validate_only=request.validate_only) for one in request.entries]
@@ -45,12 +46,3 @@ def _alter(wanted: AlteredEntry, call: Call, *, validate_only: bool) -> EntryDat
             str(error),
         )
     return EntryData(error_code=code, error_message=message, entity=list(parts.values()))
-
-
-ENDPOINT = Endpoint(
-    ALTER_CLIENT_QUOTAS,
-    alter_client_quotas,
-    permissions={"CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-    is_forwarded=True,
-)

@@ -20,7 +20,7 @@ from kafkalite.server.apis.describe_configs import check_broker, find_group, fin
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.storage import catalog_changes, group_config
 from kafkalite.system.loop.threads import MAINTENANCE
 
@@ -44,6 +44,13 @@ class Alteration(NamedTuple):
     is_complete: bool = False
 
 
+@Endpoint(
+    ALTER_CONFIGS,
+    {"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    MAINTENANCE,
+    max_items=MAX_ENTRIES,
+    is_forwarded=True,
+)
 async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfigsResponse:
     """Replace the settings, with a result for each resource."""
     wanted = [
@@ -133,12 +140,3 @@ def _parsed(scope: config.Scope, wanted: Alteration, overrides: Mapping[str, Any
             text = ",".join(current + items if operation == APPEND else [one for one in current if one not in items])
         changes |= configs.parse(scope, name, text)
     return changes
-
-
-ENDPOINT = Endpoint(
-    ALTER_CONFIGS,
-    alter_configs,
-    permissions={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-    is_forwarded=True,
-)

@@ -15,11 +15,11 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(ALTER_PARTITION_REASSIGNMENTS, {"CLUSTER": "ALTER"}, SCANS)
 def alter_partition_reassignments(
     request: AlterPartitionReassignmentsRequest, call: Call
 ) -> AlterPartitionReassignmentsResponse:
@@ -51,11 +51,3 @@ def _partition(name: str, wanted: ReassignablePartition, call: Call) -> Reassign
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
     return ReassignablePartitionResponse(partition_index=wanted.partition_index, error_code=code, error_message=message)
-
-
-ENDPOINT = Endpoint(
-    ALTER_PARTITION_REASSIGNMENTS,
-    alter_partition_reassignments,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(SCANS),
-)

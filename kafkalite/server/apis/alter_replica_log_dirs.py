@@ -12,11 +12,11 @@ from kafkalite.protocol.structs import PartitionErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(ALTER_REPLICA_LOG_DIRS, {"CLUSTER": "ALTER"}, SCANS)
 def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
     """Return a result for each partition."""
     refusal = 0 if call.allows("CLUSTER") else AUTHORIZATION_ERRORS["CLUSTER"]
@@ -45,11 +45,3 @@ def _code(name: str, number: int, call: Call) -> int:
     except KafkaliteError as error:
         return code_of(error)
     return 0
-
-
-ENDPOINT = Endpoint(
-    ALTER_REPLICA_LOG_DIRS,
-    alter_replica_log_dirs,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(SCANS),
-)

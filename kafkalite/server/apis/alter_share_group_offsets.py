@@ -18,10 +18,10 @@ from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of, coordinator_code_of
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(ALTER_SHARE_GROUP_OFFSETS, {"GROUP": "READ", "TOPIC": "READ"}, MAINTENANCE)
 def alter_share_group_offsets(request: AlterShareGroupOffsetsRequest, call: Call) -> AlterShareGroupOffsetsResponse:
     """Change the offsets of all valid partitions in one commit."""
     engine, group_id = call.broker.engine, request.group_id
@@ -53,11 +53,3 @@ def _planned(wanted: RequestTopic, call: Call, offsets: dict[TopicPartition, int
             result.error_code, result.error_message = code_of(error), str(error)
         partitions.append(result)
     return ResponseTopic(topic_name=wanted.topic_name, topic_id=topic_id, partitions=partitions)
-
-
-ENDPOINT = Endpoint(
-    ALTER_SHARE_GROUP_OFFSETS,
-    alter_share_group_offsets,
-    permissions={"GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(MAINTENANCE),
-)

@@ -23,7 +23,7 @@ from kafkalite.server.apis.describe_user_scram_credentials import NUMBERS
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.storage.access.users import Credential, change_user, credential_from_salted, credentials
 from kafkalite.system.loop.threads import MAINTENANCE
 
@@ -33,6 +33,7 @@ BY_NUMBER: Final = {number: mechanism for mechanism, number in NUMBERS.items()}
 MIN_ITERATIONS: Final = 4096
 
 
+@Endpoint(ALTER_USER_SCRAM_CREDENTIALS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def alter_user_scram_credentials(
     request: AlterUserScramCredentialsRequest, call: Call
 ) -> AlterUserScramCredentialsResponse:
@@ -104,11 +105,3 @@ def _credential(change: Change) -> Credential | None:
         return None
     salt, salted = bytes(change.salt), bytes(change.salted_password)
     return credential_from_salted(salted, BY_NUMBER[change.mechanism], salt, change.iterations)
-
-
-ENDPOINT = Endpoint(
-    ALTER_USER_SCRAM_CREDENTIALS,
-    alter_user_scram_credentials,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-)

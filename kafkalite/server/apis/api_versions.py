@@ -20,7 +20,7 @@ from kafkalite.protocol.apis.api_versions import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_SOFTWARE = 3
@@ -30,18 +30,19 @@ FEATURES = {"group.version": 1, "share.version": 1, "transaction.version": 2}
 """The features that are in use, and their levels."""
 
 
+@Endpoint(API_VERSIONS, {}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES, needs_login=False)
 async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
     """Return the same response to every client, with an error if the request's version is unknown."""
     names = request.client_software_name, request.client_software_version
     if (
         call.version >= FIRST_WITH_SOFTWARE
-        and ENDPOINT.serves(call.version)
+        and API_VERSIONS.has_version(call.version)
         and not all(map(SOFTWARE.fullmatch, names))
     ):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST, api_keys=())
     call.stream.is_worker = request.client_software_name == WORKER_SOFTWARE
     return ApiVersionsResponse(
-        error_code=0 if ENDPOINT.serves(call.version) else ErrorCode.UNSUPPORTED_VERSION,
+        error_code=0 if API_VERSIONS.has_version(call.version) else ErrorCode.UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,
         supported_features=[
             SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()
@@ -52,12 +53,3 @@ async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsRe
             for name, level in FEATURES.items()
         ],
     )
-
-
-ENDPOINT: Endpoint = Endpoint(
-    API_VERSIONS,
-    api_versions,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-    needs_login=False,
-)

@@ -52,7 +52,7 @@ from kafkalite.server.apis.produce import LARGE_COMPRESSED_BYTES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of, on_leader
-from kafkalite.server.limits import Limits, commit_budget, produce_budget
+from kafkalite.server.limits import commit_budget, produce_budget
 from kafkalite.server.logs.commits import Offsets, PendingCommit, Target
 from kafkalite.server.logs.dead_letters import checked_letter
 from kafkalite.server.logs.produce_rules import check_replicas
@@ -75,6 +75,14 @@ _VALIDATION_ERRORS = (
 )
 
 
+@Endpoint(
+    COMMIT,
+    {"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
+    READS,
+    max_items=MAX_ITEMS,
+    max_bytes=None,
+    quota=PRODUCER,
+)
 async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     """Apply the commits, with a result for each commit."""
     broker, at = call.broker, PREFIX_SIZE + 1  # the low byte of the attributes
@@ -297,12 +305,3 @@ def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
     with suppress(CorruptRecordError):
         header = log_reader.header_at(engine, log_id, offset)
     return header.max_timestamp if header is not None and header.base_offset == offset else -1
-
-
-ENDPOINT = Endpoint(
-    COMMIT,
-    commit,
-    permissions={"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
-    limits=Limits(READS, max_items=MAX_ITEMS, max_bytes=None),
-    quota=PRODUCER,
-)

@@ -22,7 +22,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.consumer_groups import ASSIGNORS
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import SCANS
 
@@ -30,6 +30,13 @@ CLASSIC_TYPE, CONSUMER_TYPE = 0, 1
 KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}
 
 
+@Endpoint(
+    CONSUMER_GROUP_DESCRIBE,
+    {"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    SCANS,
+    max_items=MAX_ENTRIES,
+    merges_repeats=True,
+)
 async def consumer_group_describe(request: ConsumerGroupDescribeRequest, call: Call) -> ConsumerGroupDescribeResponse:
     """Describe the groups, with a result for each group."""
     await call.run(try_remove_dead, call.broker.engine, *request.group_ids)
@@ -100,11 +107,3 @@ def _assignment(logs: Partitions, topics: TopicLookup) -> Assignment:
         if topic is not None:
             found.append(TopicPartitions(topic_id=topic_id, topic_name=topic.name, partitions=partitions))
     return Assignment(topic_partitions=found)
-
-
-ENDPOINT = Endpoint(
-    CONSUMER_GROUP_DESCRIBE,
-    consumer_group_describe,
-    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
-)

@@ -19,7 +19,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of, refuse_blank
 from kafkalite.server.groups.consumer_groups import TopicAccess
-from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_JOIN_BYTES
 from kafkalite.server.logs.topics import check_subscription
 from kafkalite.system.loop.threads import READS
 
@@ -27,6 +27,7 @@ DEFAULT_INTERVAL_MS = SETTINGS["server"]["group_consumer_heartbeat_interval_ms"]
 QUICK_INTERVAL_MS = 1000
 
 
+@Endpoint(CONSUMER_GROUP_HEARTBEAT, {"GROUP": "READ", "TOPIC": "DESCRIBE"}, READS, max_bytes=MAX_JOIN_BYTES)
 async def consumer_group_heartbeat(
     request: ConsumerGroupHeartbeatRequest, call: Call
 ) -> ConsumerGroupHeartbeatResponse:
@@ -93,11 +94,3 @@ def _validate(request: ConsumerGroupHeartbeatRequest, version: int) -> None:
 def _check_topics(names: Sequence[str], call: Call) -> None:
     for name in names:
         call.check("TOPIC", name)
-
-
-ENDPOINT = Endpoint(
-    CONSUMER_GROUP_HEARTBEAT,
-    consumer_group_heartbeat,
-    permissions={"GROUP": "READ", "TOPIC": "DESCRIBE"},
-    limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
-)

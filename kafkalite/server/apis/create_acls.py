@@ -18,12 +18,13 @@ from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESO
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import add_acls
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(CREATE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
 async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
     """Create the ACLs, with a result for each ACL."""
     return CreateAclsResponse(results=await call.run(_create, request, call))
@@ -66,12 +67,3 @@ def _acl(wanted: AclCreation, call: Call) -> Acl | KafkaliteError:
     except KafkaliteError as error:
         return error
     return acl
-
-
-ENDPOINT = Endpoint(
-    CREATE_ACLS,
-    create_acls,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-    is_forwarded=True,
-)

@@ -8,7 +8,7 @@ from kafkalite.protocol.apis.create_delegation_token import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.security.authentication import ANONYMOUS
 from kafkalite.system.loop.threads import READS
 
@@ -22,6 +22,7 @@ def token_refusal(call: Call) -> int:
     )
 
 
+@Endpoint(CREATE_DELEGATION_TOKEN, {}, READS, max_items=MAX_FILTERS)
 async def create_delegation_token(request: CreateDelegationTokenRequest, call: Call) -> CreateDelegationTokenResponse:
     """Refuse the request."""
     kind, _, name = call.client.principal.partition(":")
@@ -30,11 +31,3 @@ async def create_delegation_token(request: CreateDelegationTokenRequest, call: C
         principal_name=request.owner_principal_name or name, token_requester_principal_type=kind,
         token_requester_principal_name=name,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    CREATE_DELEGATION_TOKEN,
-    create_delegation_token,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-)

@@ -12,7 +12,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.server.logs.topics import (
     PartitionBudget,
     check_partition_count,
@@ -23,6 +23,7 @@ from kafkalite.server.logs.topics import (
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(CREATE_PARTITIONS, {"TOPIC": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
     """Add the partitions, with a result for each topic."""
     budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
@@ -52,11 +53,3 @@ def _outcome(
             name=wanted.name, error_code=controller_code_of(error), error_message=str(error)
         )
     return CreatePartitionsTopicResult(name=wanted.name, error_code=0)
-
-
-ENDPOINT = Endpoint(
-    CREATE_PARTITIONS,
-    create_partitions,
-    permissions={"TOPIC": "ALTER"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-)

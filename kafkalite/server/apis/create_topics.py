@@ -24,7 +24,6 @@ from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, controller_code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import (
     PartitionBudget,
     check_partition_count,
@@ -37,6 +36,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(CREATE_TOPICS, {"TOPIC": "CREATE", "CLUSTER": "CREATE"}, MAINTENANCE)
 def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
     """Create the topics, with a result for each topic."""
     budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
@@ -128,11 +128,3 @@ def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) 
         check_replicas((one.broker_ids for one in wanted.assignments), brokers)
         return len(wanted.assignments)
     return default if wanted.num_partitions == -1 else check_partition_count(wanted.num_partitions)
-
-
-ENDPOINT = Endpoint(
-    CREATE_TOPICS,
-    create_topics,
-    permissions={"TOPIC": "CREATE", "CLUSTER": "CREATE"},
-    limits=Limits(MAINTENANCE),
-)

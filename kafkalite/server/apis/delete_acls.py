@@ -14,12 +14,13 @@ from kafkalite.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESO
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import forwarded_code_of
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import delete_acls as delete
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(DELETE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_FILTERS, is_forwarded=True)
 def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:
     """Delete the matching ACLs, with a result for each filter."""
     results = [_deleted(wanted, call) for wanted in request.filters]
@@ -48,12 +49,3 @@ def _described(acl: Acl) -> DeleteAclsMatchingAcl:
         operation=OPERATIONS[acl.operation],
         permission_type=PERMISSIONS[acl.permission],
     )
-
-
-ENDPOINT = Endpoint(
-    DELETE_ACLS,
-    delete_acls,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(MAINTENANCE, max_items=MAX_FILTERS),
-    is_forwarded=True,
-)

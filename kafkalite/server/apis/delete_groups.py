@@ -12,10 +12,11 @@ from kafkalite.protocol.apis.delete_groups import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(DELETE_GROUPS, {"GROUP": "DELETE"}, MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True)
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
     """Delete the groups, with a result for each group."""
     results = await call.run(lambda: [_delete(group_id, call) for group_id in request.groups_names])
@@ -35,11 +36,3 @@ def _delete(group_id: str, call: Call) -> DeletableGroupResult:
     except KafkaliteError as error:
         return DeletableGroupResult(group_id=group_id, error_code=coordinator_code_of(error))
     return DeletableGroupResult(group_id=group_id, error_code=0)
-
-
-ENDPOINT = Endpoint(
-    DELETE_GROUPS,
-    delete_groups,
-    permissions={"GROUP": "DELETE"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
-)

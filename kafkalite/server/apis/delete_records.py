@@ -16,13 +16,13 @@ from kafkalite.protocol.apis.delete_records import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import check_may_trim
 from kafkalite.system.loop.threads import MAINTENANCE
 
 ALL = -1
 
 
+@Endpoint(DELETE_RECORDS, {"TOPIC": "DELETE"}, MAINTENANCE)
 def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
     """Delete the records, with a result for each partition."""
     wanted: dict[str, list[DeleteRecordsPartition]] = {}
@@ -65,6 +65,3 @@ def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRec
     return DeleteRecordsPartitionResult(
         partition_index=wanted.partition_index, low_watermark=-1, error_code=code_of(error)
     )
-
-
-ENDPOINT = Endpoint(DELETE_RECORDS, delete_records, permissions={"TOPIC": "DELETE"}, limits=Limits(MAINTENANCE))

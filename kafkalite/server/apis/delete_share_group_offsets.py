@@ -14,10 +14,17 @@ from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(
+    DELETE_SHARE_GROUP_OFFSETS,
+    {"GROUP": "DELETE", "TOPIC": "READ"},
+    MAINTENANCE,
+    max_items=MAX_ENTRIES,
+    merges_repeats=True,
+)
 def delete_share_group_offsets(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareGroupOffsetsResponse:
     """Forget all of them in one commit."""
     responses: list[ResponseTopic] = []
@@ -38,11 +45,3 @@ def delete_share_group_offsets(request: DeleteShareGroupOffsetsRequest, call: Ca
     except KafkaliteError as error:
         return DeleteShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
     return DeleteShareGroupOffsetsResponse(responses=responses)
-
-
-ENDPOINT = Endpoint(
-    DELETE_SHARE_GROUP_OFFSETS,
-    delete_share_group_offsets,
-    permissions={"GROUP": "DELETE", "TOPIC": "READ"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES, merges_repeats=True),
-)

@@ -14,11 +14,12 @@ from kafkalite.protocol.apis.delete_topics import (
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import controller_code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.server.logs.topics import duplicate_topic_error, duplicates
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(DELETE_TOPICS, {"TOPIC": "DELETE"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:
     """Delete the topics, with a result for each topic."""
     topics = request.topics or [DeleteTopicState(name=name, topic_id=NO_UUID) for name in request.topic_names]
@@ -53,11 +54,3 @@ def _refused(wanted: DeleteTopicState, error: KafkaliteError) -> DeletableTopicR
     return DeletableTopicResult(
         name=wanted.name, topic_id=wanted.topic_id, error_code=controller_code_of(error), error_message=str(error)
     )
-
-
-ENDPOINT = Endpoint(
-    DELETE_TOPICS,
-    delete_topics,
-    permissions={"TOPIC": "DELETE"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-)

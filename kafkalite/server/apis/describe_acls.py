@@ -18,7 +18,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import acls_of
 from kafkalite.system.loop.threads import SCANS
@@ -34,6 +34,7 @@ MATCH: Final = 2
 """The filter pattern type that selects all ACLs that apply to the named resource, whatever their pattern."""
 
 
+@Endpoint(DESCRIBE_ACLS, {"CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
 def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsResponse:
     """Return the ACLs, grouped by resource."""
     try:
@@ -99,11 +100,3 @@ def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
 
 def _filter_value(numbers: Mapping[W, int], number: int, what: str) -> W | None:
     return None if number == ANYTHING else name_of_code(numbers, number, what)
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_ACLS,
-    describe_acls,
-    permissions={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
-)

@@ -17,7 +17,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.storage.access.quotas import Entity, quotas_of
 from kafkalite.system.loop.threads import SCANS
 
@@ -27,6 +27,7 @@ ANY: Final = 2
 ENTITY_TYPES: Final = ("user", "client-id", "ip")
 
 
+@Endpoint(DESCRIBE_CLIENT_QUOTAS, {"CLUSTER": "DESCRIBE_CONFIGS"}, SCANS, max_items=MAX_FILTERS)
 def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> DescribeClientQuotasResponse:
     """Return each entity that matches every component of the filter."""
     try:
@@ -72,11 +73,3 @@ def _matches_component(part: tuple[str, str | None], wanted: ComponentData) -> b
     if wanted.match_type == EXACTLY:
         return name is not None and name == wanted.match
     return name is None or wanted.match_type != DEFAULT
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_CLIENT_QUOTAS,
-    describe_client_quotas,
-    permissions={"CLUSTER": "DESCRIBE_CONFIGS"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
-)

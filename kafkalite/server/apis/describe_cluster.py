@@ -11,7 +11,7 @@ from kafkalite.protocol.apis.describe_cluster import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.server.security.permissions import OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import READS
 
@@ -19,6 +19,7 @@ BROKERS: Final = 1
 CONTROLLERS: Final = 2
 
 
+@Endpoint(DESCRIBE_CLUSTER, {}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES)
 async def describe_cluster(request: DescribeClusterRequest, call: Call) -> DescribeClusterResponse:
     """Return the brokers, with their advertised addresses."""
     if request.endpoint_type != BROKERS:
@@ -42,11 +43,3 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
             for node_id, (host, port) in brokers.online.items()
         ],
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_CLUSTER,
-    describe_cluster,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-)

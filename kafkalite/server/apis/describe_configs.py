@@ -17,7 +17,6 @@ from kafkalite.server import configs
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import MAX_QUOTED
 from kafkalite.storage import group_config
 from kafkalite.system.loop.threads import SCANS
@@ -26,6 +25,12 @@ SENSITIVE: Final = {"super.users"}
 """Settings whose values are withheld, as in Kafka: this one names users."""
 
 
+@Endpoint(
+    DESCRIBE_CONFIGS,
+    {"TOPIC": "DESCRIBE_CONFIGS", "GROUP": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
+    SCANS,
+    merges_repeats=True,
+)
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
     """Describe the settings, with a result for each resource."""
     groups = sum(one.resource_type == configs.GROUP for one in request.resources)
@@ -100,11 +105,3 @@ def _config(
         is_sensitive=is_sensitive, synonyms=one.synonyms if request.include_synonyms and not is_sensitive else (),
         config_type=one.type, documentation=one.documentation if request.include_documentation else None,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_CONFIGS,
-    describe_configs,
-    permissions={"TOPIC": "DESCRIBE_CONFIGS", "GROUP": "DESCRIBE_CONFIGS", "CLUSTER": "DESCRIBE_CONFIGS"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

@@ -8,20 +8,13 @@ from kafkalite.protocol.apis.describe_delegation_token import (
 from kafkalite.server.apis.create_delegation_token import token_refusal
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(DESCRIBE_DELEGATION_TOKEN, {}, READS, max_items=MAX_FILTERS)
 async def describe_delegation_token(
     _request: DescribeDelegationTokenRequest, call: Call
 ) -> DescribeDelegationTokenResponse:
     """Refuse the request."""
     return DescribeDelegationTokenResponse(error_code=token_refusal(call), tokens=())
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_DELEGATION_TOKEN,
-    describe_delegation_token,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-)

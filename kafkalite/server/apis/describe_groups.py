@@ -27,10 +27,11 @@ from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.classic_events import ClassicGroupState
 from kafkalite.server.groups.classic_groups import ClassicGroups
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(DESCRIBE_GROUPS, {"GROUP": "DESCRIBE"}, SCANS, max_items=MAX_ENTRIES, merges_repeats=True)
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
     """Describe the groups. Before version 6 an unknown group is `Dead`, which is not an error."""
     groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
@@ -100,11 +101,3 @@ def _assignment(member: Embedded, call: Call) -> bytes:
         partitions[topic].append(number)
     visible = {name: numbers for name, numbers in partitions.items() if call.allows("TOPIC", name, "DESCRIBE")}
     return ConsumerProtocolAssignment(partitions=visible).write()
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_GROUPS,
-    describe_groups,
-    permissions={"GROUP": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
-)

@@ -14,12 +14,12 @@ from kafkalite.protocol.apis.describe_log_dirs import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system import disk
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(DESCRIBE_LOG_DIRS, {"CLUSTER": "DESCRIBE"}, SCANS, merges_repeats=True)
 def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLogDirsResponse:
     """Describe the requested partitions, or all."""
     if not call.allows("CLUSTER"):
@@ -51,11 +51,3 @@ def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLo
         usable_bytes=disk.free_bytes(path.parent),
     )
     return DescribeLogDirsResponse(results=[result])
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_LOG_DIRS,
-    describe_log_dirs,
-    permissions={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

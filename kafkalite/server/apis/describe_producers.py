@@ -17,7 +17,6 @@ from kafkalite.protocol.apis.describe_producers import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import lookup_code_of
 from kafkalite.storage.index.index import ProducerState as StoredProducerState
 from kafkalite.system.loop.threads import SCANS
@@ -27,6 +26,7 @@ NO_SEQUENCE: Final = -1
 NO_TRANSACTION: Final = -1
 
 
+@Endpoint(DESCRIBE_PRODUCERS, {"TOPIC": "READ"}, SCANS, merges_repeats=True)
 def describe_producers(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
     """Describe the producers, with a result for each partition."""
     topics = [
@@ -70,11 +70,3 @@ def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int,
         coordinator_epoch=COORDINATOR_EPOCH if state.has_marker else NO_COORDINATOR_EPOCH,
         current_txn_start_offset=NO_TRANSACTION if begin == NO_BATCH else begin,
     )
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_PRODUCERS,
-    describe_producers,
-    permissions={"TOPIC": "READ"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

@@ -17,7 +17,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import Limits
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import SCANS
@@ -27,6 +26,7 @@ METADATA: Final = "__cluster_metadata"
 UNKNOWN: Final = -1
 
 
+@Endpoint(DESCRIBE_QUORUM, {"CLUSTER": "DESCRIBE"}, SCANS, merges_repeats=True)
 def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuorumResponse:
     """Describe the brokers as voters, with their advertised addresses."""
     brokers = call.brokers
@@ -74,11 +74,3 @@ def _partition(number: int, end: int, brokers: Brokers) -> QuorumPartition:
         partition_index=number, error_code=0, leader_id=brokers.leader, leader_epoch=brokers.epoch, high_watermark=end,
         current_voters=voters,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_QUORUM,
-    describe_quorum,
-    permissions={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

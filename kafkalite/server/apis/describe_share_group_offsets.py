@@ -20,13 +20,20 @@ from kafkalite.server.apis.share_group_describe import share_group
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import SCANS
 
 NOT_KNOWN: Final = -1
 """The start offset of a partition until its first acknowledgement, expired lock or reset, as in Kafka."""
 
 
+@Endpoint(
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    {"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
+    SCANS,
+    max_items=MAX_ENTRIES,
+    merges_repeats=True,
+)
 async def describe_share_group_offsets(
     request: DescribeShareGroupOffsetsRequest, call: Call
 ) -> DescribeShareGroupOffsetsResponse:
@@ -83,11 +90,3 @@ def _topic(
             )
         )  # fmt: skip
     return ResponseTopic(topic_name=name, topic_id=topic_id, partitions=partitions)
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_SHARE_GROUP_OFFSETS,
-    describe_share_group_offsets,
-    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
-)

@@ -16,7 +16,6 @@ from kafkalite.protocol.apis.describe_topic_partitions import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import lookup_code_of
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS, OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import READS
@@ -26,6 +25,7 @@ MAX_PARTITIONS_PER_REQUEST: Final = 2000
 NAMES_PER_READ: Final = 100
 
 
+@Endpoint(DESCRIBE_TOPIC_PARTITIONS, {"TOPIC": "DESCRIBE"}, READS)
 def describe_topic_partitions(request: DescribeTopicPartitionsRequest, call: Call) -> DescribeTopicPartitionsResponse:
     """Return the page that starts at the cursor."""
     names = sorted({topic.name for topic in request.topics})
@@ -84,11 +84,3 @@ def _topic(
         error_code=code, name=name, topic_id=topic_id, partitions=partitions,
         topic_authorized_operations=OPERATIONS_OMITTED if is_refused else call.authorized_operations("TOPIC", name),
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_TOPIC_PARTITIONS,
-    describe_topic_partitions,
-    permissions={"TOPIC": "DESCRIBE"},
-    limits=Limits(READS),
-)

@@ -13,11 +13,11 @@ from kafkalite.protocol.apis.describe_transactions import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(DESCRIBE_TRANSACTIONS, {"TRANSACTIONAL_ID": "DESCRIBE", "TOPIC": "DESCRIBE"}, SCANS, merges_repeats=True)
 def describe_transactions(request: DescribeTransactionsRequest, call: Call) -> DescribeTransactionsResponse:
     """Describe the transactions, with a result for each id."""
     states = [_state(name, call) for name in request.transactional_ids]
@@ -53,11 +53,3 @@ def _refused(name: str, code: int) -> TransactionState:
         error_code=code, transactional_id=name, transaction_state="", transaction_timeout_ms=0,
         transaction_start_time_ms=0, producer_id=0, producer_epoch=0, topics=(),
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_TRANSACTIONS,
-    describe_transactions,
-    permissions={"TRANSACTIONAL_ID": "DESCRIBE", "TOPIC": "DESCRIBE"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

@@ -13,7 +13,6 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import duplicates
 from kafkalite.storage.access.users import credentials, user_names
 from kafkalite.system.loop.threads import SCANS
@@ -22,6 +21,7 @@ NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 """Kafka's numbers for the mechanisms."""
 
 
+@Endpoint(DESCRIBE_USER_SCRAM_CREDENTIALS, {"CLUSTER": "DESCRIBE"}, SCANS)
 def describe_user_scram_credentials(
     request: DescribeUserScramCredentialsRequest, call: Call
 ) -> DescribeUserScramCredentialsResponse:
@@ -52,11 +52,3 @@ def _described(name: str, call: Call) -> DescribeUserScramCredentialsResult:
         )
     infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
     return DescribeUserScramCredentialsResult(user=name, error_code=0, credential_infos=infos)
-
-
-ENDPOINT = Endpoint(
-    DESCRIBE_USER_SCRAM_CREDENTIALS,
-    describe_user_scram_credentials,
-    permissions={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS),
-)

@@ -12,10 +12,10 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(ELECT_LEADERS, {"CLUSTER": "ALTER"}, SCANS, merges_repeats=True)
 def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersResponse:
     """Return a result for each named partition. If none is named, Kafka lists only those with a new leader."""
     try:
@@ -39,11 +39,3 @@ def _partition(name: str, number: int, call: Call) -> PartitionResult:
     return PartitionResult(
         partition_id=number, error_code=ErrorCode.ELECTION_NOT_NEEDED, error_message="its only replica leads it"
     )
-
-
-ENDPOINT = Endpoint(
-    ELECT_LEADERS,
-    elect_leaders,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(SCANS, merges_repeats=True),
-)

@@ -12,7 +12,6 @@ from kafkalite.protocol.apis.end_txn import END_TXN, EndTxnRequest, EndTxnRespon
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import fencing_code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import COMMITS
 
@@ -20,6 +19,7 @@ FIRST_WITH_PRODUCER_FENCED: Final = 2
 FIRST_WITH_EPOCH: Final = 5
 
 
+@Endpoint(END_TXN, {"TRANSACTIONAL_ID": "WRITE"}, COMMITS)
 async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
     """End the transaction, and return the producer id and epoch for the next one."""
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
@@ -36,6 +36,3 @@ async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
             error_code=fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         )
     return EndTxnResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
-
-
-ENDPOINT = Endpoint(END_TXN, end_txn, permissions={"TRANSACTIONAL_ID": "WRITE"}, limits=Limits(COMMITS))

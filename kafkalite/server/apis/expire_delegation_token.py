@@ -8,18 +8,11 @@ from kafkalite.protocol.apis.expire_delegation_token import (
 from kafkalite.server.apis.create_delegation_token import token_refusal
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(EXPIRE_DELEGATION_TOKEN, {}, READS, max_items=MAX_FILTERS)
 async def expire_delegation_token(_request: ExpireDelegationTokenRequest, call: Call) -> ExpireDelegationTokenResponse:
     """Refuse the request."""
     return ExpireDelegationTokenResponse(error_code=token_refusal(call))
-
-
-ENDPOINT = Endpoint(
-    EXPIRE_DELEGATION_TOKEN,
-    expire_delegation_token,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-)

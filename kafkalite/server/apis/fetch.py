@@ -27,7 +27,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import QUICK_BYTES, QUICK_ENTRIES, Limits
+from kafkalite.server.limits import QUICK_BYTES, QUICK_ENTRIES
 from kafkalite.server.logs.leader_epoch import UNSPECIFIED, epoch_error_code
 from kafkalite.server.logs.partition_log import MAX_FETCHED_BATCHES, FetchedPartition, FetchRange
 from kafkalite.server.request_stream import SMALL_BYTES
@@ -69,6 +69,7 @@ class _ReadResult(NamedTuple):
     """The journal's positions before the read."""
 
 
+@Endpoint(FETCH, {"TOPIC": "READ"}, READS, merges_repeats=True, quota=CONSUMER, is_long_poll=True)
 async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     """Read, and wait until there is enough."""
     if request.session_epoch not in FULL_FETCH_EPOCHS:
@@ -178,13 +179,3 @@ def _response(partition: int, outcome: FetchedPartition | int, request: FetchReq
         last_stable_offset=outcome.last_stable_offset, log_start_offset=outcome.log_start_offset,
         aborted_transactions=aborted if request.isolation_level == READ_COMMITTED else None, records=outcome.batches,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    FETCH,
-    fetch,
-    permissions={"TOPIC": "READ"},
-    limits=Limits(READS, merges_repeats=True),
-    quota=CONSUMER,
-    is_long_poll=True,
-)

@@ -15,13 +15,13 @@ from kafkalite.server.call import Call
 from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import READS
 
 KINDS: Final[Sequence[ResourceType]] = ("GROUP", "TRANSACTIONAL_ID")
 """What a key is, by its type."""
 
 
+@Endpoint(FIND_COORDINATOR, {"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"}, READS)
 async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindCoordinatorResponse:
     """Find the coordinators. Before version 4, a request has one key, and its result is at the top level."""
     keys = request.coordinator_keys if call.version >= 4 else [request.key]
@@ -51,11 +51,3 @@ def _found(key_type: int, key: str, brokers: Brokers, call: Call) -> Coordinator
         return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error.kafka_code, error_message=str(error))
     code = 0 if host else ErrorCode.COORDINATOR_NOT_AVAILABLE
     return Coordinator(key=key, node_id=brokers.leader, host=host, port=port, error_code=code, error_message=None)
-
-
-ENDPOINT = Endpoint(
-    FIND_COORDINATOR,
-    find_coordinator,
-    permissions={"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"},
-    limits=Limits(READS),
-)

@@ -6,10 +6,11 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.classic_events import ClassicHeartbeat, HeartbeatResult
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(HEARTBEAT, {"GROUP": "READ"}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES)
 async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
     """Pass the heartbeat to the state machine, which responds immediately."""
     try:
@@ -22,11 +23,3 @@ async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
     except KafkaliteError as error:
         return HeartbeatResponse(error_code=code_of(error))
     return HeartbeatResponse(error_code=result.code)
-
-
-ENDPOINT = Endpoint(
-    HEARTBEAT,
-    heartbeat,
-    permissions={"GROUP": "READ"},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-)

@@ -8,10 +8,17 @@ from kafkalite.protocol.apis.incremental_alter_configs import (
 from kafkalite.server.apis.alter_configs import Alteration, Change, alter_all
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(
+    INCREMENTAL_ALTER_CONFIGS,
+    {"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
+    MAINTENANCE,
+    max_items=MAX_ENTRIES,
+    is_forwarded=True,
+)
 async def incremental_alter_configs(
     request: IncrementalAlterConfigsRequest, call: Call
 ) -> IncrementalAlterConfigsResponse:
@@ -24,12 +31,3 @@ async def incremental_alter_configs(
         for one in request.resources
     ]  # fmt: skip
     return IncrementalAlterConfigsResponse(responses=await call.run(alter_all, wanted, request.validate_only, call))
-
-
-ENDPOINT = Endpoint(
-    INCREMENTAL_ALTER_CONFIGS,
-    incremental_alter_configs,
-    permissions={"TOPIC": "ALTER_CONFIGS", "GROUP": "ALTER_CONFIGS", "CLUSTER": "ALTER_CONFIGS"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-    is_forwarded=True,
-)

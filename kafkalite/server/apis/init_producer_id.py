@@ -14,12 +14,19 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, fencing_code_of
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_PRODUCER_FENCED: Final = 4
 
 
+@Endpoint(
+    INIT_PRODUCER_ID,
+    {"TRANSACTIONAL_ID": "WRITE", "CLUSTER": "IDEMPOTENT_WRITE", "TOPIC": "WRITE"},
+    READS,
+    max_items=MAX_FILTERS,
+    max_bytes=MAX_JOIN_BYTES,
+)
 async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitProducerIdResponse:
     """Return a producer id and its epoch."""
     name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
@@ -56,11 +63,3 @@ def _refusal(name: str | None, call: Call) -> int:
     except RefusalError as error:
         return error.kafka_code
     return 0
-
-
-ENDPOINT = Endpoint(
-    INIT_PRODUCER_ID,
-    init_producer_id,
-    permissions={"TRANSACTIONAL_ID": "WRITE", "CLUSTER": "IDEMPOTENT_WRITE", "TOPIC": "WRITE"},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-)

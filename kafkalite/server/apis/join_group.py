@@ -14,10 +14,11 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.groups.classic_events import AssignmentProtocol, ClassicJoin, JoinResult
 from kafkalite.server.groups.classic_groups import new_member_id
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(JOIN_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES)
 async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:
     """Since version 4 a new member is given its id first, and joins again with it (KIP-394)."""
     version = call.version
@@ -69,11 +70,3 @@ def _check_session_timeout(request: JoinGroupRequest, call: Call) -> None:
             ErrorCode.INVALID_SESSION_TIMEOUT,
             f"session.timeout.ms={request.session_timeout_ms} is out of range: use {minimum} to {maximum}",
         )
-
-
-ENDPOINT = Endpoint(
-    JOIN_GROUP,
-    join_group,
-    permissions={"GROUP": "READ"},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-)

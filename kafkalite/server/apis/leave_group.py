@@ -12,10 +12,11 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.groups.classic_events import ClassicLeave, LeaveResult, LeavingMember
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(LEAVE_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_ENTRIES)
 async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupResponse:
     """An administrator may remove a static member by its instance id alone."""
     has_several = call.version >= 3
@@ -30,11 +31,3 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
         for one, code in zip(members, left.codes, strict=True)
     ]
     return LeaveGroupResponse(error_code=0 if has_several else left.codes[0], members=outcomes)
-
-
-ENDPOINT = Endpoint(
-    LEAVE_GROUP,
-    leave_group,
-    permissions={"GROUP": "READ"},
-    limits=Limits(READS, max_items=MAX_ENTRIES),
-)

@@ -14,11 +14,12 @@ from kafkalite.server.call import Call
 from kafkalite.server.configs import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.storage import group_config
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(LIST_CONFIG_RESOURCES, {"CLUSTER": "DESCRIBE_CONFIGS"}, SCANS, max_items=MAX_FILTERS)
 async def list_config_resources(request: ListConfigResourcesRequest, call: Call) -> ListConfigResourcesResponse:
     """List the resources of the requested types, or all."""
     try:
@@ -37,11 +38,3 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
         ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types
     ]
     return ListConfigResourcesResponse(error_code=0, config_resources=resources)
-
-
-ENDPOINT = Endpoint(
-    LIST_CONFIG_RESOURCES,
-    list_config_resources,
-    permissions={"CLUSTER": "DESCRIBE_CONFIGS"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
-)

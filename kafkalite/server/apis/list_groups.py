@@ -5,10 +5,11 @@ from kafkalite.local.groups.group_log import load_live_group
 from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListedGroup, ListGroupsRequest, ListGroupsResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(LIST_GROUPS, {"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
 async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsResponse:
     """List the groups with the requested states and types, or all."""
     if not call.broker.is_coordinator:  # clients ask every broker
@@ -49,11 +50,3 @@ def _listed(group_id: str, call: Call) -> ListedGroup | None:
         return None
     name = info.type.lower()
     return ListedGroup(group_id=group_id, protocol_type=name, group_state=info.state, group_type=name)
-
-
-ENDPOINT = Endpoint(
-    LIST_GROUPS,
-    list_groups,
-    permissions={"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
-)

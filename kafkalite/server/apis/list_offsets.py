@@ -20,7 +20,6 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.leader_epoch import epoch_error_code
 from kafkalite.server.logs.partition_log import EARLIEST, LATEST, MAX_TIMESTAMP
 from kafkalite.system import clock
@@ -44,6 +43,7 @@ MAX_SEARCH_SECONDS: Final = 5.0
 """CPU time for searches by timestamp, each of which decodes a batch. The client retries the other partitions."""
 
 
+@Endpoint(LIST_OFFSETS, {"TOPIC": "DESCRIBE"}, READS)
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     """Look up the offsets, with a result for each partition. One that is named twice is refused, as in Kafka."""
     if any(one.timestamp not in BOUNDS for topic in request.topics for one in topic.partitions):
@@ -102,6 +102,3 @@ def _one(
         partition_index=number, error_code=0, timestamp=found.timestamp_ms, offset=found.offset,
         leader_epoch=call.broker.leader_epoch if found.offset >= 0 else -1,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(LIST_OFFSETS, list_offsets, permissions={"TOPIC": "DESCRIBE"}, limits=Limits(READS))

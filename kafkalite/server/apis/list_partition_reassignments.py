@@ -7,11 +7,11 @@ from kafkalite.protocol.apis.list_partition_reassignments import (
 )
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(LIST_PARTITION_REASSIGNMENTS, {"CLUSTER": "DESCRIBE"}, SCANS)
 async def list_partition_reassignments(
     _request: ListPartitionReassignmentsRequest, call: Call
 ) -> ListPartitionReassignmentsResponse:
@@ -20,11 +20,3 @@ async def list_partition_reassignments(
     return ListPartitionReassignmentsResponse(
         error_code=0 if is_allowed else AUTHORIZATION_ERRORS["CLUSTER"], topics=()
     )
-
-
-ENDPOINT = Endpoint(
-    LIST_PARTITION_REASSIGNMENTS,
-    list_partition_reassignments,
-    permissions={"CLUSTER": "DESCRIBE"},
-    limits=Limits(SCANS),
-)

@@ -13,7 +13,7 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.patterns import matching
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import SCANS
 
@@ -21,6 +21,7 @@ TRANSIENT_STATES = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"
 """Kafka's further states. No transaction is ever in one of them here."""
 
 
+@Endpoint(LIST_TRANSACTIONS, {"TRANSACTIONAL_ID": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
     """List the ids that match all filters of the request."""
     try:
@@ -52,11 +53,3 @@ def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalI
     }
     pattern = request.transactional_id_pattern
     return [by_name[name] for name in (matching(pattern, by_name) if pattern else by_name)]
-
-
-ENDPOINT = Endpoint(
-    LIST_TRANSACTIONS,
-    list_transactions,
-    permissions={"TRANSACTIONAL_ID": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_FILTERS),
-)

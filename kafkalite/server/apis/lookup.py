@@ -17,11 +17,12 @@ from kafkalite.protocol.extension import ErrorDetails
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, on_leader
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(LOOKUP, {"TOPIC": "READ"}, READS, max_items=MAX_FILTERS, quota=CONSUMER)
 async def lookup(request: LookupRequest, call: Call) -> LookupResponse:
     """Only the leader responds, so that a client reads its own writes."""
     response = await on_leader(call, lambda: _lookup(request, call))
@@ -60,12 +61,3 @@ def _batches(fetched: Fetched) -> Iterator[bytes]:
             attributes=LOG_APPEND_TIME if fetched.is_log_append_time else 0,
         )  # fmt: skip
         yield envelope.to_bytes(sealed, offsets[0], fetched.leader_epoch)
-
-
-ENDPOINT = Endpoint(
-    LOOKUP,
-    lookup,
-    permissions={"TOPIC": "READ"},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-    quota=CONSUMER,
-)

@@ -28,7 +28,6 @@ from kafkalite.server.cluster_metadata import Brokers
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError
 from kafkalite.server.forwarding import forward
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
 from kafkalite.server.security.permissions import OPERATIONS_OMITTED
 from kafkalite.system.loop.threads import COMMITS, READS
@@ -41,6 +40,7 @@ CREATION_SECONDS: Final = 5.0
 """How long a response waits for new topics, while another process holds the write lock."""
 
 
+@Endpoint(METADATA, {"TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     """Describe the named topics, or all if the list is null (or empty, in version 0)."""
     wanted = request.topics or ()
@@ -174,6 +174,3 @@ def _described(topic: TopicState, brokers: Brokers, operations: int) -> Metadata
         partitions=partitions,
         topic_authorized_operations=operations,
     )
-
-
-ENDPOINT = Endpoint(METADATA, metadata, permissions={"TOPIC": "DESCRIBE"}, limits=Limits(READS, merges_repeats=True))

@@ -22,13 +22,13 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.coordinator import GroupsByProtocol
-from kafkalite.server.limits import Limits
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_MEMBER_EPOCH = 9
 
 
+@Endpoint(OFFSET_COMMIT, {"GROUP": "READ", "TOPIC": "READ"}, READS)
 async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommitResponse:
     """Commit the offsets, with a result for each partition."""
     names = await call.run(_names, request, call)
@@ -82,6 +82,3 @@ def _response(
         for one in topic.partitions
     ]
     return OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions)
-
-
-ENDPOINT = Endpoint(OFFSET_COMMIT, offset_commit, permissions={"GROUP": "READ", "TOPIC": "READ"}, limits=Limits(READS))

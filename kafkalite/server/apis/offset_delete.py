@@ -25,10 +25,10 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of
 from kafkalite.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.server.groups.coordinator import GroupsByProtocol
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(OFFSET_DELETE, {"GROUP": "DELETE", "TOPIC": "READ"}, MAINTENANCE)
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
     """Delete all of them in one commit."""
     try:
@@ -75,11 +75,3 @@ def _subscribed(group: ClassicGroup) -> set[str]:
         with contextlib.suppress(ValueError):
             return {name for raw in metadata for name in SubscribedTopics.read(raw).topics}
     raise GroupNotEmptyError(f"the topics of the members of group {group.group_id!r} are unknown: stop them first")
-
-
-ENDPOINT = Endpoint(
-    OFFSET_DELETE,
-    offset_delete,
-    permissions={"GROUP": "DELETE", "TOPIC": "READ"},
-    limits=Limits(MAINTENANCE),
-)

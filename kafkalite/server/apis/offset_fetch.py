@@ -25,7 +25,6 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import READS, SCANS
 
 NO_COMMITTED_OFFSET = Committed(-1)
@@ -36,6 +35,7 @@ OFFSET_BYTES = 400
 """Memory of an offset besides its metadata."""
 
 
+@Endpoint(OFFSET_FETCH, {"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
 async def offset_fetch(request: OffsetFetchRequest, call: Call) -> OffsetFetchResponse:
     """Return the groups' offsets. Before version 8 there is one group, at the top level of the response."""
     if call.version >= 8:
@@ -131,11 +131,3 @@ def _partition(number: int, committed: Committed, code: int = 0) -> OffsetFetchR
         committed_leader_epoch=committed.leader_epoch,
         error_code=ErrorCode.UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    OFFSET_FETCH,
-    offset_fetch,
-    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
-    limits=Limits(READS, merges_repeats=True),
-)

@@ -13,11 +13,11 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.leader_epoch import epoch_end_offset, epoch_error_code
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(OFFSET_FOR_LEADER_EPOCH, {"TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
 def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
     """Look up the end offsets, with a result for each partition."""
     topics = [
@@ -41,11 +41,3 @@ def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOff
     except KafkaliteError as error:
         return EpochEndOffset(error_code=code_of(error), partition=number)
     return EpochEndOffset(error_code=0, partition=number, leader_epoch=epoch, end_offset=end)
-
-
-ENDPOINT = Endpoint(
-    OFFSET_FOR_LEADER_EPOCH,
-    offset_for_leader_epoch,
-    permissions={"TOPIC": "DESCRIBE"},
-    limits=Limits(READS, merges_repeats=True),
-)

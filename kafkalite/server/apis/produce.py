@@ -42,7 +42,7 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of
-from kafkalite.server.limits import MAX_PRODUCE_ITEMS, Limits
+from kafkalite.server.limits import MAX_PRODUCE_ITEMS
 from kafkalite.server.logs.partition_log import Appended, ProducedBatch, WouldWaitError, check_all, check_quickly
 from kafkalite.server.logs.produce_rules import RefusedRecordsError, check_replicas
 from kafkalite.server.logs.producer_order import Sequenced
@@ -60,6 +60,15 @@ LARGE_COMPRESSED_BYTES: Final = 64 * 1024
 """A request with more compressed bytes is checked in the pool for large requests."""
 
 
+@Endpoint(
+    PRODUCE,
+    {"TOPIC": "WRITE", "TRANSACTIONAL_ID": "WRITE"},
+    READS,
+    max_items=MAX_PRODUCE_ITEMS,
+    max_bytes=None,
+    quota=PRODUCER,
+    is_pipelined=True,
+)
 async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable[ProduceResponse | None]]:
     """Queue all batches, to be appended in one transaction; the returned function waits for the outcomes."""
     broker = call.broker
@@ -213,13 +222,3 @@ def _partition(partition: int, outcome: Appended | KafkaliteError, start: int, c
         index=partition, error_code=code, base_offset=-1, log_start_offset=start, record_errors=named,
         error_message=str(outcome),
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    PRODUCE,
-    produce,
-    permissions={"TOPIC": "WRITE", "TRANSACTIONAL_ID": "WRITE"},
-    limits=Limits(READS, max_items=MAX_PRODUCE_ITEMS, max_bytes=None),
-    quota=PRODUCER,
-    is_pipelined=True,
-)

@@ -8,18 +8,11 @@ from kafkalite.protocol.apis.renew_delegation_token import (
 from kafkalite.server.apis.create_delegation_token import token_refusal
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(RENEW_DELEGATION_TOKEN, {}, READS, max_items=MAX_FILTERS)
 async def renew_delegation_token(_request: RenewDelegationTokenRequest, call: Call) -> RenewDelegationTokenResponse:
     """Refuse the request."""
     return RenewDelegationTokenResponse(error_code=token_refusal(call))
-
-
-ENDPOINT = Endpoint(
-    RENEW_DELEGATION_TOKEN,
-    renew_delegation_token,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-)

@@ -10,10 +10,11 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(SASL_AUTHENTICATE, {}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES, needs_login=False)
 async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> SaslAuthenticateResponse:
     """Respond to a SASL message, or report that the login failed."""
     login = call.authentication
@@ -28,12 +29,3 @@ async def sasl_authenticate(request: SaslAuthenticateRequest, call: Call) -> Sas
     return SaslAuthenticateResponse(
         error_code=0, error_message=None, auth_bytes=reply, session_lifetime_ms=login.lifetime_ms
     )
-
-
-ENDPOINT = Endpoint(
-    SASL_AUTHENTICATE,
-    sasl_authenticate,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-    needs_login=False,
-)

@@ -8,10 +8,11 @@ from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshake
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(SASL_HANDSHAKE, {}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES, needs_login=False)
 async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHandshakeResponse:
     """Select the mechanism, or list the supported ones."""
     login = call.authentication
@@ -24,12 +25,3 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
         0 if login.begin(request.mechanism, is_bare=call.version == 0) else ErrorCode.UNSUPPORTED_SASL_MECHANISM
     )
     return SaslHandshakeResponse(error_code=error_code, mechanisms=login.mechanisms)
-
-
-ENDPOINT = Endpoint(
-    SASL_HANDSHAKE,
-    sasl_handshake,
-    permissions={},
-    limits=Limits(READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES),
-    needs_login=False,
-)

@@ -42,7 +42,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.extensions import authorized_topic, failure_of
 from kafkalite.server.groups.share_groups import AttachedMember
-from kafkalite.server.limits import Limits
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS, READS, SCANS
@@ -57,6 +56,7 @@ MAX_LOOP_PARTITIONS: Final = 10
 """The number of partitions up to which the event loop checks for records itself after a wake-up."""
 
 
+@Endpoint(SHARE, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True)
 async def share(request: ShareRequest, call: Call) -> ShareResponse:
     """Run one action."""
     try:
@@ -252,13 +252,3 @@ def _partition_state(state: Mapping[str, Any]) -> PartitionState:
         topic=state["topic"], partition=state["partition"], start_offset=state["start offset"],
         end_offset=state["end offset"], spans=spans, delayed=state["delayed"],
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    SHARE,
-    share,
-    permissions={"GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(COMMITS),
-    quota=CONSUMER,
-    is_long_poll=True,
-)

@@ -14,10 +14,10 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.groups.share_groups import CLOSE, OPEN
-from kafkalite.server.limits import Limits
 from kafkalite.system.loop.threads import COMMITS
 
 
+@Endpoint(SHARE_ACKNOWLEDGE, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS)
 async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> ShareAcknowledgeResponse:
     """Respond once the acknowledgements are as durable as the store promises."""
     groups = call.broker.share_groups
@@ -43,11 +43,3 @@ async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> Sha
             topics.setdefault(topic_id, []).append(data)
     responses = [ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
     return ShareAcknowledgeResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
-
-
-ENDPOINT = Endpoint(
-    SHARE_ACKNOWLEDGE,
-    share_acknowledge,
-    permissions={"GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(COMMITS),
-)

@@ -33,7 +33,6 @@ from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.groups.share_groups import CLOSE, OPEN, ShareSession
 from kafkalite.server.groups.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.leader_epoch import NOT_LEADING
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.index.index import Positions
@@ -67,6 +66,7 @@ ACKNOWLEDGE_TYPES: Final = (
 """Indexed by Kafka's acknowledge type."""
 
 
+@Endpoint(SHARE_FETCH, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True)
 async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchResponse:
     """Write the acknowledgements, then acquire records."""
     if call.broker.leader_epoch == NOT_LEADING:
@@ -255,13 +255,3 @@ def _ranges(acquired: Sequence[Acquired], request: ShareFetchRequest) -> list[Ac
                 AcquiredRecords(first_offset=one.first, last_offset=one.last, delivery_count=one.delivery_count)
             )
     return ranges
-
-
-ENDPOINT = Endpoint(
-    SHARE_FETCH,
-    share_fetch,
-    permissions={"GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(COMMITS),
-    quota=CONSUMER,
-    is_long_poll=True,
-)

@@ -18,10 +18,13 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.share_member import client_member_id
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import SCANS
 
 
+@Endpoint(
+    SHARE_GROUP_DESCRIBE, {"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"}, SCANS, max_items=MAX_ENTRIES, merges_repeats=True
+)
 async def share_group_describe(request: ShareGroupDescribeRequest, call: Call) -> ShareGroupDescribeResponse:
     """Describe the groups, with a result for each group."""
     groups = [await call.run(_described, one, call) for one in request.group_ids]
@@ -74,11 +77,3 @@ def _member(group_id: str, member: GroupMember, call: Call) -> Member:
         subscribed_topic_names=names,
         assignment=Assignment(topic_partitions=assignment),
     )  # fmt: skip
-
-
-ENDPOINT = Endpoint(
-    SHARE_GROUP_DESCRIBE,
-    share_group_describe,
-    permissions={"GROUP": "DESCRIBE", "TOPIC": "DESCRIBE"},
-    limits=Limits(SCANS, max_items=MAX_ENTRIES, merges_repeats=True),
-)

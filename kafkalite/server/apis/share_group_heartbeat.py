@@ -13,11 +13,12 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import coordinator_code_of, refuse_blank
 from kafkalite.server.groups.share_groups import JOIN, LEAVE
-from kafkalite.server.limits import MAX_JOIN_BYTES, Limits
+from kafkalite.server.limits import MAX_JOIN_BYTES
 from kafkalite.server.logs.topics import check_subscription
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(SHARE_GROUP_HEARTBEAT, {"GROUP": "READ", "TOPIC": "DESCRIBE"}, READS, max_bytes=MAX_JOIN_BYTES)
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:
     """Handle the heartbeat, and include the member's partitions if they are new to it."""
     groups, names = call.broker.share_groups, (request.group_id, request.member_id)
@@ -65,11 +66,3 @@ async def _validate(request: ShareGroupHeartbeatRequest, call: Call) -> None:
         kind = await call.run(call.broker.coordinator.groups.classic.type_of, group_id)
         if kind != "Share" and (kind or epoch != JOIN):
             raise GroupNotFoundError(f"there is no share group {group_id!r}: join with an id that no other group has")
-
-
-ENDPOINT = Endpoint(
-    SHARE_GROUP_HEARTBEAT,
-    share_group_heartbeat,
-    permissions={"GROUP": "READ", "TOPIC": "DESCRIBE"},
-    limits=Limits(READS, max_bytes=MAX_JOIN_BYTES),
-)

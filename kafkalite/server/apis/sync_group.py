@@ -9,12 +9,13 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, code_of
 from kafkalite.server.groups.classic_events import ClassicSync, SyncResult
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import READS
 
 FIRST_WITH_PROTOCOL = 5
 
 
+@Endpoint(SYNC_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_ENTRIES)
 async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse:
     """Only the leader's request has assignments."""
     assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
@@ -37,6 +38,3 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
         protocol_name=synced.protocol,
         assignment=synced.assignment,
     )
-
-
-ENDPOINT = Endpoint(SYNC_GROUP, sync_group, permissions={"GROUP": "READ"}, limits=Limits(READS, max_items=MAX_ENTRIES))

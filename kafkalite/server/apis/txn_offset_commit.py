@@ -20,7 +20,6 @@ from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import RefusalError, abortable, code_of, fencing_code_of
 from kafkalite.server.groups.coordinator import GroupsByProtocol
-from kafkalite.server.limits import Limits
 from kafkalite.server.logs.transactions import TransactionalProducer
 from kafkalite.system.loop.threads import READS
 
@@ -28,6 +27,7 @@ FIRST_ABORTABLE: Final = 4
 FIRST_WITH_IMPLICIT_ADD: Final = 5
 
 
+@Endpoint(TXN_OFFSET_COMMIT, {"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ", "TOPIC": "READ"}, READS)
 async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnOffsetCommitResponse:
     """Add the offsets to the transaction, with a result for each partition."""
     offsets = {
@@ -77,11 +77,3 @@ def _refused(topic_partitions: Collection[TopicPartition], call: Call) -> dict[T
         except RefusalError as error:
             codes[name] = code_of(error)
     return {one: codes[one.topic] for one in topic_partitions if one.topic in codes}
-
-
-ENDPOINT = Endpoint(
-    TXN_OFFSET_COMMIT,
-    txn_offset_commit,
-    permissions={"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ", "TOPIC": "READ"},
-    limits=Limits(READS),
-)

@@ -10,11 +10,12 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.apis.api_versions import FEATURES
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.limits import MAX_FILTERS, Limits
+from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import READS
 
 
+@Endpoint(UPDATE_FEATURES, {"CLUSTER": "ALTER"}, READS, max_items=MAX_FILTERS)
 async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateFeaturesResponse:
     """Succeed if every update names its feature's current level."""
     if not await call.run(call.allows, "CLUSTER"):
@@ -27,11 +28,3 @@ async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateF
             return UpdateFeaturesResponse(error_code=ErrorCode.INVALID_UPDATE_VERSION, error_message=message)
     results = [UpdatableFeatureResult(feature=one.feature, error_code=0) for one in request.feature_updates]
     return UpdateFeaturesResponse(error_code=0, results=results)
-
-
-ENDPOINT = Endpoint(
-    UPDATE_FEATURES,
-    update_features,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(READS, max_items=MAX_FILTERS),
-)

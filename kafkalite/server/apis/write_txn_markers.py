@@ -17,10 +17,11 @@ from kafkalite.protocol.structs import PartitionErrorCode, TopicErrorCodes
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
 from kafkalite.server.error_code import code_of
-from kafkalite.server.limits import MAX_ENTRIES, Limits
+from kafkalite.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@Endpoint(WRITE_TXN_MARKERS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def write_txn_markers(request: WriteTxnMarkersRequest, call: Call) -> WriteTxnMarkersResponse:
     """Abort the transactions, with a result for each partition."""
     return WriteTxnMarkersResponse(markers=[_result(one, call) for one in request.markers])
@@ -52,11 +53,3 @@ def _abort(marker: WritableTxnMarker, topic_partition: TopicPartition, call: Cal
     except KafkaliteError as error:
         return code_of(error)
     return 0
-
-
-ENDPOINT = Endpoint(
-    WRITE_TXN_MARKERS,
-    write_txn_markers,
-    permissions={"CLUSTER": "ALTER"},
-    limits=Limits(MAINTENANCE, max_items=MAX_ENTRIES),
-)

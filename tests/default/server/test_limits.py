@@ -84,7 +84,7 @@ def test_every_table_has_an_endpoint() -> None:
 
 def test_a_resource_that_is_named_again_is_not_described_again(store: kafkalite.Store, client: WireClient) -> None:
     store.topic("t", partitions=3)
-    for key in (key for key, one in ENDPOINTS.items() if one.limits.merges_repeats):
+    for key in (key for key, one in ENDPOINTS.items() if one.merges_repeats):
         client.send(APIS[key], sample(store, key))
         once = len(client.receive_frame())
         client.send(APIS[key], tripled(sample(store, key)))
@@ -95,7 +95,7 @@ def test_a_resource_that_is_named_again_is_not_described_again(store: kafkalite.
 
 
 def test_tagged_fields_count_as_items(server: Server) -> None:
-    for count, is_accepted in ((100, True), (ENDPOINTS[API_VERSIONS.key].limits.max_items + 1, False)):
+    for count, is_accepted in ((100, True), (ENDPOINTS[API_VERSIONS.key].max_items + 1, False)):
         with WireClient(server.host, server.port) as client:
             body = bytearray(client.encoded(API_VERSIONS, ASK)[4:-1])
             put_varint(body, count)
@@ -190,7 +190,7 @@ def test_reads_are_answered_while_writes_wait(
         "ShareGroupD",
     )
     reads = [(api, sample(store, key)) for key, api in APIS.items() if api.request.__name__.startswith(names)]
-    assert {ENDPOINTS[api.key].limits.pool for api, _ in reads} == {READS, SCANS}
+    assert {ENDPOINTS[api.key].pool for api, _ in reads} == {READS, SCANS}
     with contextlib.ExitStack() as stack:
         writers = [stack.enter_context(WireClient(server.host, server.port)) for _ in writes]
         with holding_write(store):

@@ -211,7 +211,7 @@ def most_expensive(api: Api, version: int, row: Row, topic_id: bytes) -> Any:
         return found
 
     setattr(parent, last, ())
-    count = (ENDPOINTS[api.key].limits.max_items - items_of(request)) // (1 + items_of(entry(0)))
+    count = (ENDPOINTS[api.key].max_items - items_of(request)) // (1 + items_of(entry(0)))
     setattr(parent, last, [entry(number) for number in range(min(count, row.max_count or count))])
     return request
 
@@ -299,7 +299,7 @@ def test_one_more_item_is_refused(tmp_path: Path) -> None:
     with served(tmp_path / "shop.klite") as (_, connect):
         for name, row in COSTLIEST.items():
             api = BY_NAME[name]
-            if row.path and "." not in row.path and not row.max_count and ENDPOINTS[api.key].limits.max_items <= 10_000:
+            if row.path and "." not in row.path and not row.max_count and ENDPOINTS[api.key].max_items <= 10_000:
                 request, client = most_expensive(api, api.last, row, NO_UUID), connect()
                 getattr(request, row.path).append(getattr(request, row.path)[0])
                 client.send(api, request)
