@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 from inspect import iscoroutinefunction
 from typing import Any, Self
 
+from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.api import Api
 from kafkalite.server.call import Call
 from kafkalite.server.limits import (
@@ -35,6 +36,8 @@ class Endpoint:
     max_bytes: int | None = MAX_REQUEST_BYTES
     """None leaves it to `socket_request_max_bytes`."""
     merges_repeats: bool = False
+    on_error: Callable[[KafkaliteError], int] | None = None
+    """Returns the response's error code if the handler raises. Without it, an error closes the connection."""
     quota: str | None = None
     """The quota that the API counts against: request bytes for `PRODUCER`, response bytes for `CONSUMER`."""
     needs_login: bool = True
@@ -49,6 +52,16 @@ class Endpoint:
         """Set the handler. A plain function is blocking, and runs in the request's thread pool."""
         self.handler, self.is_blocking = handler, not iscoroutinefunction(handler)
         return self
+
+    async def run(self, request: Any, call: Call) -> Any:
+        """Run the handler, and return its response."""
+        try:
+            return await (call.run(self.handler, request, call) if self.is_blocking else self.handler(request, call))
+        except KafkaliteError as error:
+            if self.on_error is None:
+                raise
+            message = {"error_message": str(error)} if hasattr(self.api.response, "error_message") else {}
+            return self.api.response(error_code=self.on_error(error), **message)
 
     def pool_for(self, items: int, size: int) -> str:
         """Return the pool for a request with this many items and bytes."""

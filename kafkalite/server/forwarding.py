@@ -40,9 +40,7 @@ async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
     If the leader does not respond, this raises `NotLeaderError`: the client is disconnected and tries another broker.
     """
     if not endpoint.is_forwarded or call.broker.is_coordinator:
-        if endpoint.is_blocking:
-            return await call.run(endpoint.handler, request, call)
-        return await endpoint.handler(request, call)
+        return await endpoint.run(request, call)
     response = await forward(endpoint.api, request, call)
     if response is None:
         raise NotLeaderError(f"{endpoint.api.request.__name__} could not be forwarded to the leader")

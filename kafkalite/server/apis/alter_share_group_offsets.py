@@ -21,21 +21,18 @@ from kafkalite.server.error_code import code_of, coordinator_code_of
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
-@Endpoint(ALTER_SHARE_GROUP_OFFSETS, {"GROUP": "READ", "TOPIC": "READ"}, MAINTENANCE)
+@Endpoint(ALTER_SHARE_GROUP_OFFSETS, {"GROUP": "READ", "TOPIC": "READ"}, MAINTENANCE, on_error=coordinator_code_of)
 def alter_share_group_offsets(request: AlterShareGroupOffsetsRequest, call: Call) -> AlterShareGroupOffsetsResponse:
     """Change the offsets of all valid partitions in one commit."""
     engine, group_id = call.broker.engine, request.group_id
     offsets: dict[TopicPartition, int] = {}
-    try:
-        call.check("GROUP", group_id)
-        check_group_id(group_id)
-        if call.broker.coordinator.groups.classic.type_of(group_id) is None:
-            engine.decide(ShareState(engine, group_id).become_share_group)
-        share_group(call, group_id)
-        topics = [_planned(topic, call, offsets) for topic in request.topics]
-        alter_offsets(engine, group_id, offsets)
-    except KafkaliteError as error:
-        return AlterShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
+    call.check("GROUP", group_id)
+    check_group_id(group_id)
+    if call.broker.coordinator.groups.classic.type_of(group_id) is None:
+        engine.decide(ShareState(engine, group_id).become_share_group)
+    share_group(call, group_id)
+    topics = [_planned(topic, call, offsets) for topic in request.topics]
+    alter_offsets(engine, group_id, offsets)
     return AlterShareGroupOffsetsResponse(responses=topics)
 
 

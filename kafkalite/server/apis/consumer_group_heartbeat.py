@@ -5,7 +5,7 @@ from functools import partial
 from ipaddress import ip_address
 
 from kafkalite.config import SETTINGS
-from kafkalite.errors import InvalidRequestError, KafkaliteError
+from kafkalite.errors import InvalidRequestError
 from kafkalite.local.groups.admin import record_join
 from kafkalite.local.groups.events import STATIC_LEAVE_EPOCH
 from kafkalite.protocol.apis.consumer_group_heartbeat import (
@@ -27,30 +27,33 @@ DEFAULT_INTERVAL_MS = SETTINGS["server"]["group_consumer_heartbeat_interval_ms"]
 QUICK_INTERVAL_MS = 1000
 
 
-@Endpoint(CONSUMER_GROUP_HEARTBEAT, {"GROUP": "READ", "TOPIC": "DESCRIBE"}, READS, max_bytes=MAX_JOIN_BYTES)
+@Endpoint(
+    CONSUMER_GROUP_HEARTBEAT,
+    {"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    READS,
+    max_bytes=MAX_JOIN_BYTES,
+    on_error=coordinator_code_of,
+)
 async def consumer_group_heartbeat(
     request: ConsumerGroupHeartbeatRequest, call: Call
 ) -> ConsumerGroupHeartbeatResponse:
     """Respond without waiting for other members."""
-    try:
-        call.check("GROUP", request.group_id)
-        _validate(request, call.version)
-        check_subscription(request.subscribed_topic_names or ())
-        if request.subscribed_topic_names:
-            await call.run(_check_topics, request.subscribed_topic_names, call)
-        call.broker.check_is_coordinator()
-        rules = call.broker.authorizer.rules()
-        allows = partial(call.allows, "TOPIC", epoch=rules.epoch)
-        access = None if rules.is_open else TopicAccess(rules.epoch, allows, (call.client, rules.restriction))
-        coordinator = call.broker.coordinator
-        outcome = await coordinator.run(
-            lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)
-        )
-        if outcome.topics:
-            await call.write(record_join, call.broker.engine, request.group_id, outcome.topics, call.may_read)
-        settings = await call.broker.group_config(request.group_id)
-    except KafkaliteError as error:
-        return ConsumerGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
+    call.check("GROUP", request.group_id)
+    _validate(request, call.version)
+    check_subscription(request.subscribed_topic_names or ())
+    if request.subscribed_topic_names:
+        await call.run(_check_topics, request.subscribed_topic_names, call)
+    call.broker.check_is_coordinator()
+    rules = call.broker.authorizer.rules()
+    allows = partial(call.allows, "TOPIC", epoch=rules.epoch)
+    access = None if rules.is_open else TopicAccess(rules.epoch, allows, (call.client, rules.restriction))
+    coordinator = call.broker.coordinator
+    outcome = await coordinator.run(
+        lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)
+    )
+    if outcome.topics:
+        await call.write(record_join, call.broker.engine, request.group_id, outcome.topics, call.may_read)
+    settings = await call.broker.group_config(request.group_id)
     assignment = None
     if outcome.assignment is not None:
         partitions = [TopicPartitions(topic_id=name, partitions=found) for name, found in outcome.assignment.items()]

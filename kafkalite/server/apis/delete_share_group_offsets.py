@@ -24,6 +24,7 @@ from kafkalite.system.loop.threads import MAINTENANCE
     MAINTENANCE,
     max_items=MAX_ENTRIES,
     merges_repeats=True,
+    on_error=coordinator_code_of,
 )
 def delete_share_group_offsets(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareGroupOffsetsResponse:
     """Forget all of them in one commit."""
@@ -39,9 +40,6 @@ def delete_share_group_offsets(request: DeleteShareGroupOffsetsRequest, call: Ca
         else:
             responses.append(ResponseTopic(topic_name=name, topic_id=topic.topic_id))
             topic_partitions += [TopicPartition(name, number) for number in range(topic.partition_count)]
-    try:
-        share_group(call, request.group_id)
-        delete_offsets(call.broker.engine, request.group_id, topic_partitions)
-    except KafkaliteError as error:
-        return DeleteShareGroupOffsetsResponse(error_code=coordinator_code_of(error), error_message=str(error))
+    share_group(call, request.group_id)
+    delete_offsets(call.broker.engine, request.group_id, topic_partitions)
     return DeleteShareGroupOffsetsResponse(responses=responses)

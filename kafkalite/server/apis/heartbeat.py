@@ -1,6 +1,5 @@
 """Heartbeat, versions 0 to 4: a member of a classic group is alive, and learns whether it must join again."""
 
-from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest, HeartbeatResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -10,16 +9,11 @@ from kafkalite.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
 from kafkalite.system.loop.threads import READS
 
 
-@Endpoint(HEARTBEAT, {"GROUP": "READ"}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES)
+@Endpoint(HEARTBEAT, {"GROUP": "READ"}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES, on_error=code_of)
 async def heartbeat(request: HeartbeatRequest, call: Call) -> HeartbeatResponse:
     """Pass the heartbeat to the state machine, which responds immediately."""
-    try:
-        result: HeartbeatResult = await call.send_to_group(
-            request.group_id,
-            lambda answer: ClassicHeartbeat(
-                answer, request.member_id, request.generation_id, request.group_instance_id
-            ),
-        )
-    except KafkaliteError as error:
-        return HeartbeatResponse(error_code=code_of(error))
+    result: HeartbeatResult = await call.send_to_group(
+        request.group_id,
+        lambda answer: ClassicHeartbeat(answer, request.member_id, request.generation_id, request.group_instance_id),
+    )
     return HeartbeatResponse(error_code=result.code)

@@ -1,6 +1,5 @@
 """ShareAcknowledge, versions 1 and 2: acknowledge records of a share group, without acquiring more."""
 
-from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.share_acknowledge import (
     SHARE_ACKNOWLEDGE,
     PartitionData,
@@ -17,23 +16,18 @@ from kafkalite.server.groups.share_groups import CLOSE, OPEN
 from kafkalite.system.loop.threads import COMMITS
 
 
-@Endpoint(SHARE_ACKNOWLEDGE, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS)
+@Endpoint(SHARE_ACKNOWLEDGE, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, on_error=code_of)
 async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> ShareAcknowledgeResponse:
     """Respond once the acknowledgements are as durable as the store promises."""
     groups = call.broker.share_groups
-    try:
-        check_names(request, call)
-        by_partition = acknowledgements(request)
-        if request.share_session_epoch == OPEN:
-            raise RefusalError(
-                ErrorCode.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first"
-            )
-        session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
-        refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
-        if request.share_session_epoch == CLOSE:
-            await groups.end(session)
-    except KafkaliteError as error:
-        return ShareAcknowledgeResponse(error_code=code_of(error), error_message=str(error))
+    check_names(request, call)
+    by_partition = acknowledgements(request)
+    if request.share_session_epoch == OPEN:
+        raise RefusalError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first")
+    session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
+    refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
+    if request.share_session_epoch == CLOSE:
+        await groups.end(session)
     topics: dict[bytes, list[PartitionData]] = {}
     for (topic_id, number), some in by_partition.items():
         data = PartitionData(partition_index=number, current_leader=SAME_LEADER)

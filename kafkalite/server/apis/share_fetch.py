@@ -66,29 +66,22 @@ ACKNOWLEDGE_TYPES: Final = (
 """Indexed by Kafka's acknowledge type."""
 
 
-@Endpoint(SHARE_FETCH, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True)
+@Endpoint(SHARE_FETCH, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True, on_error=code_of)
 async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchResponse:
     """Write the acknowledgements, then acquire records."""
     if call.broker.leader_epoch == NOT_LEADING:
         return await _not_leading(request)
-    try:
-        check_names(request, call)
-        if request.is_renew_ack and any(
-            (request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)
-        ):
-            raise RefusalError(
-                ErrorCode.INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0"
-            )
-        by_partition = {one: some for one, some in acknowledgements(request).items() if some}
-        session = await _session(request, call, has_acknowledgements=bool(by_partition))
-        refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
-        found = Acquisition({}, {}, (), None)
-        if request.share_session_epoch == CLOSE:
-            await call.broker.share_groups.end(session)
-        elif not request.is_renew_ack:
-            found = await _acquire(request, session, call)
-    except KafkaliteError as error:
-        return ShareFetchResponse(error_code=code_of(error), error_message=str(error))
+    check_names(request, call)
+    if request.is_renew_ack and any((request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)):
+        raise RefusalError(ErrorCode.INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0")
+    by_partition = {one: some for one, some in acknowledgements(request).items() if some}
+    session = await _session(request, call, has_acknowledgements=bool(by_partition))
+    refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
+    found = Acquisition({}, {}, (), None)
+    if request.share_session_epoch == CLOSE:
+        await call.broker.share_groups.end(session)
+    elif not request.is_renew_ack:
+        found = await _acquire(request, session, call)
     listed = session.partition_ids if request.share_session_epoch == OPEN else by_partition
     responses = _responses(listed, refused, found, request)
     return ShareFetchResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)

@@ -1,6 +1,6 @@
 """ShareGroupHeartbeat, version 1: a Kafka client joins a share group, stays in it, or leaves it."""
 
-from kafkalite.errors import GroupNotFoundError, InvalidRequestError, KafkaliteError
+from kafkalite.errors import GroupNotFoundError, InvalidRequestError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.protocol.apis.consumer_group_heartbeat import Assignment, TopicPartitions
@@ -18,28 +18,31 @@ from kafkalite.server.logs.topics import check_subscription
 from kafkalite.system.loop.threads import READS
 
 
-@Endpoint(SHARE_GROUP_HEARTBEAT, {"GROUP": "READ", "TOPIC": "DESCRIBE"}, READS, max_bytes=MAX_JOIN_BYTES)
+@Endpoint(
+    SHARE_GROUP_HEARTBEAT,
+    {"GROUP": "READ", "TOPIC": "DESCRIBE"},
+    READS,
+    max_bytes=MAX_JOIN_BYTES,
+    on_error=coordinator_code_of,
+)
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:
     """Handle the heartbeat, and include the member's partitions if they are new to it."""
     groups, names = call.broker.share_groups, (request.group_id, request.member_id)
-    try:
-        call.check("GROUP", request.group_id)
-        call.broker.check_is_coordinator()
-        await _validate(request, call)
-        if request.member_epoch == LEAVE:
-            await groups.leave(*names)
-            return ShareGroupHeartbeatResponse(error_code=0, member_id=request.member_id, member_epoch=LEAVE)
-        topics = request.subscribed_topic_names
-        check_subscription(topics or ())
-        if request.member_epoch == JOIN:
-            session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
-        else:
-            session = await groups.heartbeat(*names, request.member_epoch, topics, call.stream)
-        await groups.assign(session, call.topic, call.may_read)
-        settings = await call.broker.group_config(request.group_id)
-        session.timeout_ms = settings["share_session_timeout_ms"]
-    except KafkaliteError as error:
-        return ShareGroupHeartbeatResponse(error_code=coordinator_code_of(error), error_message=str(error))
+    call.check("GROUP", request.group_id)
+    call.broker.check_is_coordinator()
+    await _validate(request, call)
+    if request.member_epoch == LEAVE:
+        await groups.leave(*names)
+        return ShareGroupHeartbeatResponse(error_code=0, member_id=request.member_id, member_epoch=LEAVE)
+    topics = request.subscribed_topic_names
+    check_subscription(topics or ())
+    if request.member_epoch == JOIN:
+        session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
+    else:
+        session = await groups.heartbeat(*names, request.member_epoch, topics, call.stream)
+    await groups.assign(session, call.topic, call.may_read)
+    settings = await call.broker.group_config(request.group_id)
+    session.timeout_ms = settings["share_session_timeout_ms"]
     is_needed = topics is not None or request.member_epoch < session.assignment_epoch  # new, or in a lost response
     assignment = session.assignment if is_needed else None
     return ShareGroupHeartbeatResponse(
