@@ -29,7 +29,6 @@ class Call(NamedTuple):
     """One request. Handlers run in the event loop: calls that may block go through `run`."""
 
     broker: Broker
-    stream: RequestStream
     authentication: Authentication
     """The connection's authentication state; see `client`."""
     version: int
@@ -40,6 +39,11 @@ class Call(NamedTuple):
     """The threads for this request; see `limits`."""
     injection: Injection | None = None
     """Set while a test has faults pending."""
+
+    @property
+    def stream(self) -> RequestStream:
+        """The client's connection."""
+        return self.authentication.stream
 
     @property
     def address(self) -> tuple[str, int]:
@@ -154,6 +158,10 @@ class Call(NamedTuple):
         """Count bytes that the server writes for the client against its producer quota, even after it has left."""
         if self.broker.authorizer.known.quotas:
             self.stream.owed_ms = self.broker.throttle.wait_ms(PRODUCER, self.client.user, self.client_id, size)
+
+    def max_fetch_bytes(self, limit: int) -> int:
+        """Return the size of a fetch response that the client's quota allows, up to `limit`."""
+        return self.broker.throttle.max_fetch_bytes(self.client.user, self.client_id, limit)
 
     async def run(self, work: Callable[..., T], *arguments: object) -> T:
         """Call a function in the request's thread pool. It completes even if the client disconnects."""

@@ -102,17 +102,8 @@ class ClientConnection:
             await self._respond()
         client_id, faults = header.client_id or "", self._broker.faults
         injection = Injection(faults, api.key) if faults.pending else None
+        call = Call(self._broker, self._authentication, version, client_id, endpoint.permissions, pool, injection)
         try:
-            call = Call(
-                self._broker,
-                self._stream,
-                self._authentication,
-                version,
-                client_id,
-                endpoint.permissions,
-                pool,
-                injection,
-            )
             response = await forwarding.handle(endpoint, message, call)
             if endpoint.is_long_poll:
                 await self._authentication.check(api.request.__name__, may_expire=False)

@@ -51,6 +51,6 @@ async def handle_forwarded(broker: Broker, endpoint: Endpoint, envelope: Forward
     """Handle a forwarded request on the leader, and return the response body. `Call.stream` is unavailable."""
     api, version = endpoint.api, envelope.version
     login = _Login(ClientIdentity(envelope.principal, envelope.host))
-    call = Call(broker, cast("Any", None), cast("Any", login), version, envelope.client_id, endpoint.permissions)
+    call = Call(broker, cast("Any", login), version, envelope.client_id, endpoint.permissions)
     response = await handle(endpoint, api.decode_request(envelope.body, 0, version), call)
     return b"".join(encode(response, version, is_flexible=version >= api.flexible))

@@ -19,18 +19,15 @@ FIRST_WITH_PRODUCER_FENCED: Final = 2
 
 
 @Endpoint(ADD_OFFSETS_TO_TXN, {"TRANSACTIONAL_ID": "WRITE", "GROUP": "READ"}, COMMITS)
-async def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> AddOffsetsToTxnResponse:
+def add_offsets_to_txn(request: AddOffsetsToTxnRequest, call: Call) -> AddOffsetsToTxnResponse:
     """Add the group to the transaction."""
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
 
-    def add() -> None:
+    try:
+        check_group_id(request.group_id)
         call.check("TRANSACTIONAL_ID", request.transactional_id)
         call.check("GROUP", request.group_id)
         call.broker.transactions.add_group(producer, request.group_id)
-
-    try:
-        check_group_id(request.group_id)
-        await call.run(add)
     except KafkaliteError as error:
         code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return AddOffsetsToTxnResponse(error_code=code)

@@ -25,9 +25,9 @@ FIRST_WITH_PRODUCER_FENCED: Final = 2
 
 
 @Endpoint(ADD_PARTITIONS_TO_TXN, {"TRANSACTIONAL_ID": "WRITE", "TOPIC": "WRITE"}, COMMITS)
-async def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
+def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
-    codes = await call.run(_add, request, call)
+    codes = _add(request, call)
     topics = [
         AddPartitionsToTxnTopicResult(
             name=topic.name,

@@ -2,7 +2,6 @@
 assignment.
 """
 
-from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.alter_partition_reassignments import (
     ALTER_PARTITION_REASSIGNMENTS,
     AlterPartitionReassignmentsRequest,
@@ -14,7 +13,6 @@ from kafkalite.protocol.apis.alter_partition_reassignments import (
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
@@ -46,8 +44,5 @@ def _partition(name: str, wanted: ReassignablePartition, call: Call) -> Reassign
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"every broker has every partition: assign it to {brokers}",
         )
-    try:
-        call.broker.topics.find(name).log_id(wanted.partition_index)
-    except KafkaliteError as error:
-        code, message = code_of(error), str(error)
+    code, message = call.broker.topics.partition_error(name, wanted.partition_index) or (code, message)
     return ReassignablePartitionResponse(partition_index=wanted.partition_index, error_code=code, error_message=message)

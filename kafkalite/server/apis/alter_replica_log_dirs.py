@@ -1,6 +1,5 @@
 """AlterReplicaLogDirs, versions 1 and 2: the store is a broker's only log directory, so a replica can only stay."""
 
-from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.alter_replica_log_dirs import (
     ALTER_REPLICA_LOG_DIRS,
     AlterReplicaLogDirsRequest,
@@ -11,7 +10,6 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.protocol.structs import PartitionErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import code_of
 from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
 from kafkalite.system.loop.threads import SCANS
 
@@ -26,7 +24,8 @@ def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> A
         code = refusal or (0 if directory.path == path else ErrorCode.LOG_DIR_NOT_FOUND)
         for topic in directory.topics:
             for number in topic.partitions:
-                codes.setdefault(topic.name, {})[number] = code or _code(topic.name, number, call)
+                error = None if code else call.broker.topics.partition_error(topic.name, number)
+                codes.setdefault(topic.name, {})[number] = error[0] if error else code
     results = [
         AlterReplicaLogDirTopicResult(
             topic_name=name,
@@ -37,11 +36,3 @@ def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> A
         for name, partitions in codes.items()
     ]
     return AlterReplicaLogDirsResponse(results=results)
-
-
-def _code(name: str, number: int, call: Call) -> int:
-    try:
-        call.broker.topics.find(name).log_id(number)
-    except KafkaliteError as error:
-        return code_of(error)
-    return 0

@@ -25,13 +25,8 @@ from kafkalite.system.loop.threads import MAINTENANCE
 
 
 @Endpoint(CREATE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
-async def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
+def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
     """Create the ACLs, with a result for each ACL."""
-    return CreateAclsResponse(results=await call.run(_create, request, call))
-
-
-def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
-    """Add all that are valid in one commit."""
     outcomes = [_acl(wanted, call) for wanted in request.creations]
     acls = [one for one in outcomes if isinstance(one, Acl)]
     try:
@@ -40,15 +35,14 @@ def _create(request: CreateAclsRequest, call: Call) -> list[AclCreationResult]:
         call.broker.authorizer.rules()  # reads them here, and not in the event loop
     except KafkaliteError as error:
         outcomes = [error if isinstance(one, Acl) else one for one in outcomes]
-    return [
-        AclCreationResult(error_code=0)
-        if isinstance(one, Acl)
-        else AclCreationResult(
-            error_code=ErrorCode.INVALID_REQUEST if isinstance(one, ConfigError) else forwarded_code_of(one),
-            error_message=str(one),
-        )
-        for one in outcomes
-    ]
+    return CreateAclsResponse(results=[_result(one) for one in outcomes])
+
+
+def _result(outcome: Acl | KafkaliteError) -> AclCreationResult:
+    if isinstance(outcome, Acl):
+        return AclCreationResult(error_code=0)
+    code = ErrorCode.INVALID_REQUEST if isinstance(outcome, ConfigError) else forwarded_code_of(outcome)
+    return AclCreationResult(error_code=code, error_message=str(outcome))
 
 
 def _acl(wanted: AclCreation, call: Call) -> Acl | KafkaliteError:

@@ -5,6 +5,7 @@ from itertools import groupby
 from typing import Final, TypeVar
 
 from kafkalite.common.acls import has_name
+from kafkalite.errors import InvalidRequestError
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.protocol.apis.describe_acls import (
     DESCRIBE_ACLS,
@@ -13,10 +14,9 @@ from kafkalite.protocol.apis.describe_acls import (
     DescribeAclsResource,
     DescribeAclsResponse,
 )
-from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import code_of
 from kafkalite.server.limits import MAX_FILTERS
 from kafkalite.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import acls_of
@@ -89,9 +89,7 @@ def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
     for word, each in numbers.items():
         if each == number:
             return word
-    raise RefusalError(
-        ErrorCode.INVALID_REQUEST, f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}"
-    )
+    raise InvalidRequestError(f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}")
 
 
 def _filter_value(numbers: Mapping[W, int], number: int, what: str) -> W | None:

@@ -65,8 +65,4 @@ def _matches_filter(entity: Entity, request: DescribeClientQuotasRequest) -> boo
 
 def _matches_component(part: tuple[str, str | None], wanted: ComponentData) -> bool:
     kind, name = part
-    if kind != wanted.entity_type:
-        return False
-    if wanted.match_type == EXACTLY:
-        return name is not None and name == wanted.match
-    return name is None or wanted.match_type != DEFAULT
+    return kind == wanted.entity_type and (wanted.match_type == ANY or name == wanted.match)  # for DEFAULT, it is null

@@ -32,23 +32,16 @@ def describe_user_scram_credentials(
         return DescribeUserScramCredentialsResponse(error_code=code_of(error), error_message=str(error), results=())
     names = dict.fromkeys(user.name for user in request.users or ()) or user_names(call.broker.engine)
     twice = duplicates(user.name for user in request.users or ())
-    results = [_duplicate(name) if name in twice else _described(name, call) for name in names]
+    results = [_described(name, call, is_repeated=name in twice) for name in names]
     return DescribeUserScramCredentialsResponse(results=results)
 
 
-def _duplicate(name: str) -> DescribeUserScramCredentialsResult:
-    return DescribeUserScramCredentialsResult(
-        user=name,
-        error_code=ErrorCode.DUPLICATE_RESOURCE,
-        error_message=f"the request names user {name!r} twice: name it once",
-    )
-
-
-def _described(name: str, call: Call) -> DescribeUserScramCredentialsResult:
-    found = credentials(call.broker.engine, name)
-    if not found:
-        return DescribeUserScramCredentialsResult(
-            user=name, error_code=ErrorCode.RESOURCE_NOT_FOUND, error_message=f"there is no user {name!r}"
-        )
-    infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
-    return DescribeUserScramCredentialsResult(user=name, error_code=0, credential_infos=infos)
+def _described(name: str, call: Call, *, is_repeated: bool) -> DescribeUserScramCredentialsResult:
+    code, message, infos = 0, None, []
+    if is_repeated:
+        code, message = ErrorCode.DUPLICATE_RESOURCE, f"the request names user {name!r} twice: name it once"
+    elif found := credentials(call.broker.engine, name):
+        infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
+    else:
+        code, message = ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name!r}"
+    return DescribeUserScramCredentialsResult(user=name, error_code=code, error_message=message, credential_infos=infos)

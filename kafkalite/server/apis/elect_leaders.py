@@ -1,6 +1,5 @@
 """ElectLeaders, versions 0 to 2: one broker leads every partition, so there is nothing to elect."""
 
-from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.elect_leaders import (
     ELECT_LEADERS,
     ElectLeadersRequest,
@@ -32,10 +31,6 @@ def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersRespo
 
 
 def _partition(name: str, number: int, call: Call) -> PartitionResult:
-    try:
-        call.broker.topics.find(name).log_id(number)
-    except KafkaliteError as error:
-        return PartitionResult(partition_id=number, error_code=code_of(error), error_message=str(error))
-    return PartitionResult(
-        partition_id=number, error_code=ErrorCode.ELECTION_NOT_NEEDED, error_message="its only replica leads it"
-    )
+    error = call.broker.topics.partition_error(name, number)
+    code, message = error or (ErrorCode.ELECTION_NOT_NEEDED, "its only replica leads it")
+    return PartitionResult(partition_id=number, error_code=code, error_message=message)

@@ -7,7 +7,6 @@ lost, it gets the same one.
 from typing import Final
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.local.transactions.state_machine import TransactionalId
 from kafkalite.protocol.apis.end_txn import END_TXN, EndTxnRequest, EndTxnResponse
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
@@ -20,17 +19,14 @@ FIRST_WITH_EPOCH: Final = 5
 
 
 @Endpoint(END_TXN, {"TRANSACTIONAL_ID": "WRITE"}, COMMITS)
-async def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
+def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
     """End the transaction, and return the producer id and epoch for the next one."""
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
     gets_epoch = call.version >= FIRST_WITH_EPOCH
 
-    def end() -> TransactionalId:
-        call.check("TRANSACTIONAL_ID", request.transactional_id)
-        return call.broker.transactions.end(producer, is_commit=request.committed, gets_epoch=gets_epoch)
-
     try:
-        found = await call.run(end)
+        call.check("TRANSACTIONAL_ID", request.transactional_id)
+        found = call.broker.transactions.end(producer, is_commit=request.committed, gets_epoch=gets_epoch)
     except KafkaliteError as error:
         return EndTxnResponse(
             error_code=fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)

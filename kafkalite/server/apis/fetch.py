@@ -120,7 +120,7 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
     found = [one for topic in request.topics for one in _fetch_ranges(call, topic)]
     wanted = [one for one in found if isinstance(one, FetchRange)]
     reads_committed = request.isolation_level == READ_COMMITTED
-    limit = broker.throttle.max_fetch_bytes(call.client.user, call.client_id, min(request.max_bytes, max_bytes))
+    limit = call.max_fetch_bytes(min(request.max_bytes, max_bytes))
     fetched = broker.logs.fetch(wanted, limit, reads_committed=reads_committed)
     results = iter([code_of(one) if isinstance(one, KafkaliteError) else one for one in fetched])
     outcomes = [next(results) if isinstance(one, FetchRange) else one for one in found]

@@ -37,10 +37,7 @@ async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse
         if not joined.code and request.protocol_type == CONSUMER_TYPE:
             await call.write(_record_join, request.group_id, dict(protocols).get(joined.protocol or "", b""), call)
     except KafkaliteError as error:
-        return JoinGroupResponse(
-            error_code=code_of(error), protocol_name="" if version < 7 else None, leader="",
-            member_id=request.member_id, members=(),
-        )  # fmt: skip
+        joined = JoinResult(None, code_of(error), request.member_id)
     return JoinGroupResponse(
         error_code=joined.code,
         generation_id=joined.generation,

@@ -12,11 +12,9 @@ from kafkalite.system.loop.threads import SCANS
 
 
 @Endpoint(LIST_PARTITION_REASSIGNMENTS, {"CLUSTER": "DESCRIBE"}, SCANS)
-async def list_partition_reassignments(
+def list_partition_reassignments(
     _request: ListPartitionReassignmentsRequest, call: Call
 ) -> ListPartitionReassignmentsResponse:
     """Return an empty list."""
-    is_allowed = await call.run(call.allows, "CLUSTER")
-    return ListPartitionReassignmentsResponse(
-        error_code=0 if is_allowed else AUTHORIZATION_ERRORS["CLUSTER"], topics=()
-    )
+    code = 0 if call.allows("CLUSTER") else AUTHORIZATION_ERRORS["CLUSTER"]
+    return ListPartitionReassignmentsResponse(error_code=code, topics=())

@@ -101,13 +101,9 @@ def _requested_topic(
         else:
             call.check("TOPIC", name)
     except KafkaliteError as error:
-        code = code_of(error)
+        code, offsets = code_of(error), {}
     partitions = [
-        _partition(
-            number,
-            NO_COMMITTED_OFFSET if code else offsets.get(TopicPartition(name, number), NO_COMMITTED_OFFSET),
-            code,
-        )
+        _partition(number, offsets.get(TopicPartition(name, number), NO_COMMITTED_OFFSET), code)
         for number in topic.partition_indexes
     ]
     return OffsetFetchResponseTopic(name=name, topic_id=topic.topic_id, partitions=partitions)

@@ -132,7 +132,7 @@ def _timeout(request: ShareRequest) -> float:
 
 async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
     member, groups = _attached(request, call).member, call.broker.share_groups
-    max_bytes = call.broker.throttle.max_fetch_bytes(call.client.user, call.client_id, MAX_BYTES)
+    max_bytes = call.max_fetch_bytes(MAX_BYTES)
     with call.stream.response_budget(max_bytes) as size:
         response = await call.run(_run_exchange, member, request, call, size)
     if request.is_last:

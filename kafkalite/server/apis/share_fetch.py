@@ -8,11 +8,11 @@ acquired to its end; in the record-limit mode, `max_records` is exact (KIP-1206)
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType
-from kafkalite.errors import KafkaliteError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import Acquired
 from kafkalite.protocol.apis.share_acknowledge import AcknowledgeTopic, ShareAcknowledgeRequest
@@ -30,10 +30,9 @@ from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.protocol.leader import LeaderIdAndEpoch
 from kafkalite.server.call import Call
 from kafkalite.server.endpoint import Endpoint
-from kafkalite.server.error_code import RefusalError, code_of
+from kafkalite.server.error_code import code_of
 from kafkalite.server.groups.share_groups import CLOSE, OPEN, ShareSession
 from kafkalite.server.groups.share_member import Acknowledgements, AcquiredPartition, Acquisition, PartitionId
-from kafkalite.server.logs.leader_epoch import NOT_LEADING
 from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.storage.index.index import Positions
 from kafkalite.system import clock
@@ -69,11 +68,11 @@ ACKNOWLEDGE_TYPES: Final = (
 @Endpoint(SHARE_FETCH, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True, on_error=code_of)
 async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchResponse:
     """Write the acknowledgements, then acquire records."""
-    if call.broker.leader_epoch == NOT_LEADING:
+    if not call.broker.is_coordinator:
         return await _not_leading(request)
     check_names(request, call)
     if request.is_renew_ack and any((request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)):
-        raise RefusalError(ErrorCode.INVALID_REQUEST, "a fetch that renews locks acquires nothing: set its limits to 0")
+        raise InvalidRequestError("a fetch that renews locks acquires nothing: set its limits to 0")
     by_partition = {one: some for one, some in acknowledgements(request).items() if some}
     session = await _session(request, call, has_acknowledgements=bool(by_partition))
     refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
@@ -91,7 +90,7 @@ def check_names(request: ShareFetchRequest | ShareAcknowledgeRequest, call: Call
     """Raise `RefusalError` unless a request names a member, and a group that the client may use."""
     call.check("GROUP", request.group_id or "")
     if request.group_id is None or not request.member_id:
-        raise RefusalError(ErrorCode.INVALID_REQUEST, "the group id or the member id is missing: send both")
+        raise InvalidRequestError("the group id or the member id is missing: send both")
 
 
 def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Acknowledgements:
@@ -104,38 +103,31 @@ def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Ac
     }
     count = sum(max(1, len(batch.acknowledge_types)) for batches in by_partition.values() for batch in batches)
     if count > MAX_ACKNOWLEDGEMENTS:
-        raise RefusalError(
-            ErrorCode.INVALID_REQUEST, f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}"
-        )
+        raise InvalidRequestError(f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}")
     return {one: _parse_batches(batches, may_renew=request.is_renew_ack) for one, batches in by_partition.items()}
 
 
-def _parse_batches(batches: Sequence[AcknowledgementBatch], *, may_renew: bool) -> list[Acknowledgement] | RefusalError:
+def _parse_batches(
+    batches: Sequence[AcknowledgementBatch], *, may_renew: bool
+) -> list[Acknowledgement] | KafkaliteError:
     found: list[Acknowledgement] = []
     for batch in batches:
         first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
         is_valid = 0 <= first <= last and len(types) in (1, last - first + 1)
         if not is_valid or not all(0 <= one < len(ACKNOWLEDGE_TYPES) for one in types):
             problem = f"the acknowledgement of offsets {first} to {last} is not valid"
-            return RefusalError(
-                ErrorCode.INVALID_REQUEST, f"{problem}: send a type from 0 to 4 for each offset, or one for all"
-            )
+            return InvalidRequestError(f"{problem}: send a type from 0 to 4 for each offset, or one for all")
         if len(types) == 1:
             found.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
             continue
-        start = 0
-        for end in range(1, len(types) + 1):
-            if end == len(types) or types[end] != types[start]:
-                found.append(Acknowledgement(first + start, first + end - 1, ACKNOWLEDGE_TYPES[types[start]]))
-                start = end
+        for kind, same in groupby(types):
+            end = first + len(list(same))
+            found.append(Acknowledgement(first, end - 1, ACKNOWLEDGE_TYPES[kind]))
+            first = end
     if any(one.last >= other.first for one, other in pairwise(found)):
-        return RefusalError(
-            ErrorCode.INVALID_REQUEST, "the offsets do not ascend: acknowledge each offset once, in order"
-        )
+        return InvalidRequestError("the offsets do not ascend: acknowledge each offset once, in order")
     if not may_renew and any(one.type is AcknowledgeType.RENEW for one in found):
-        return RefusalError(
-            ErrorCode.INVALID_REQUEST, "this request renews a lock: set IsRenewAck, in version 2 or later"
-        )
+        return InvalidRequestError("this request renews a lock: set IsRenewAck, in version 2 or later")
     return found
 
 
@@ -144,18 +136,14 @@ async def _session(request: ShareFetchRequest, call: Call, *, has_acknowledgemen
     groups, names = call.broker.share_groups, (request.group_id or "", request.member_id or "")
     if request.share_session_epoch == OPEN:
         if has_acknowledgements:
-            raise RefusalError(
-                ErrorCode.INVALID_REQUEST, "a new share session holds no records: acknowledge in the next request"
-            )
+            raise InvalidRequestError("a new share session holds no records: acknowledge in the next request")
         session = await groups.open(*names, Client(call.client_id, call.client_host), call.stream)
     else:
         session = groups.resume(*names, request.share_session_epoch)
     partition_ids = {(topic.topic_id, one.partition_index) for topic in request.topics for one in topic.partitions}
     new = partition_ids - session.partition_ids.keys()
     if len(session.partition_ids) + len(new) > MAX_SESSION_PARTITIONS:
-        raise RefusalError(
-            ErrorCode.INVALID_REQUEST, f"a share session has at most {MAX_SESSION_PARTITIONS} partitions"
-        )
+        raise InvalidRequestError(f"a share session has at most {MAX_SESSION_PARTITIONS} partitions")
     session.partition_ids.update(dict.fromkeys(sorted(new)))
     for forgotten in request.forgotten_topics_data:
         for partition in forgotten.partitions:
@@ -166,9 +154,7 @@ async def _session(request: ShareFetchRequest, call: Call, *, has_acknowledgemen
 async def _acquire(request: ShareFetchRequest, session: ShareSession, call: Call) -> Acquisition:
     """Acquire records, waiting for some if there are none."""
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
-    max_bytes = call.broker.throttle.max_fetch_bytes(
-        call.client.user, call.client_id, min(request.max_bytes, MAX_RESPONSE_BYTES)
-    )
+    max_bytes = call.max_fetch_bytes(min(request.max_bytes, MAX_RESPONSE_BYTES))
     max_records = min(request.max_records, MAX_RECORDS)
     take = partial(session.member.take, fills_batch=request.share_acquire_mode == BATCH_OPTIMIZED)
     while True:

@@ -39,11 +39,7 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     }
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
     member = request.member_id, request.generation_id, request.group_instance_id
-    group_id, may_begin, transactions = (
-        request.group_id,
-        call.version >= FIRST_WITH_IMPLICIT_ADD,
-        call.broker.transactions,
-    )
+    group_id, may_begin = request.group_id, call.version >= FIRST_WITH_IMPLICIT_ADD
 
     def commit(groups: GroupsByProtocol) -> Mapping[TopicPartition, int]:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
@@ -52,11 +48,11 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
             raise InvalidRequestError("the transactional id is empty: send the producer's")
         groups.check_commit(group_id, request.member_id, request.generation_id, is_transactional=True)
         refused = _refused(offsets, call)
-        return refused | groups.of(group_id, request.member_id).commit_in_transaction(
+        return refused | groups.of(group_id, request.member_id).commit(
             group_id,
             {topic_partition: one for topic_partition, one in offsets.items() if topic_partition not in refused},
-            lambda found, accepted: transactions.offsets(found, producer, group_id, accepted, may_begin),
             *member,
+            write=lambda at, accepted: call.broker.transactions.offsets(at, producer, group_id, accepted, may_begin),
         )
 
     codes: Mapping[TopicPartition, int]

@@ -120,7 +120,7 @@ class JoinResult:
     """The response to `ClassicJoin`. Only the leader gets the `members`."""
 
     request: Hashable
-    code: ErrorCode
+    code: int
     member_id: str = ""
     generation: int = -1
     protocol_type: str | None = None

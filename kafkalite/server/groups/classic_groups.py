@@ -183,38 +183,25 @@ class ClassicGroups:
         member_id: str = "",
         generation: int = -1,
         instance_id: str | None = None,
+        write: Write | None = None,
     ) -> dict[TopicPartition, ErrorCode]:
         """Commit offsets for a member, or for a consumer with manually assigned partitions. Return a code for each.
 
-        As in Kafka, this renews the member's session; a transaction does not. Raises `InvalidGroupIdError`.
-        """
-        check_group_id(group_id, may_be_empty=True)
-        group = self.get(group_id)
-        if not (code := group.commit_code(member_id, generation, instance_id)):
-            group.step(ClassicHeartbeat(None, member_id, generation, instance_id), clock.boot_ms())
-        return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id))
+        As in Kafka, this renews the member's session; a transaction does not. For the offsets of a transaction, `write`
+        records them. Its producer may omit the member, and then the membership is not checked.
 
-    def commit_in_transaction(
-        self,
-        group_id: str,
-        offsets: Offsets,
-        write: Write,
-        member_id: str = "",
-        generation: int = -1,
-        instance_id: str | None = None,
-    ) -> dict[TopicPartition, ErrorCode]:
-        """Like `commit`, for offsets that a transaction will commit: `write` records them.
-
-        A producer may omit the member, and then the membership is not checked. Raises `InvalidGroupIdError`,
-        `ProducerFencedError`, `TransactionStateError`.
+        Raises `InvalidGroupIdError`, `ProducerFencedError`, `TransactionStateError`.
         """
-        check_group_id(group_id)
-        if not member_id and generation < 0 and instance_id is None:
+        check_group_id(group_id, may_be_empty=write is None)
+        if write is not None and not member_id and generation < 0 and instance_id is None:
             return commit(
                 self._engine, group_id, offsets, ErrorCode.NONE, partial(_refuse_share_group, group_id), write
             )
-        code = self.get(group_id).commit_code(member_id, generation, instance_id)
-        if code is ErrorCode.REBALANCE_IN_PROGRESS:
+        group = self.get(group_id)
+        code = group.commit_code(member_id, generation, instance_id)
+        if write is None and not code:
+            group.step(ClassicHeartbeat(None, member_id, generation, instance_id), clock.boot_ms())
+        elif write is not None and code is ErrorCode.REBALANCE_IN_PROGRESS:
             code = ErrorCode.NONE  # its generation is the current one
         return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id), write)
 

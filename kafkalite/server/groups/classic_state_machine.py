@@ -25,7 +25,7 @@ Where this departs from Kafka, and why:
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
 from kafkalite.formats.codec.consumer_protocol import has_to_revoke
@@ -235,7 +235,7 @@ class ClassicGroup:
         """Repeat a response that a member missed. Rebalance if the member has changed, or leads a stable group."""
         is_follower = self.state is ClassicGroupState.STABLE and member.member_id != self.leader
         if member.protocols == event.protocols and (is_follower or self.state is ClassicGroupState.COMPLETING):
-            self._send_generation(member, event.request)
+            self._responses.append(self._generation(member, event.request))
         else:
             self._update(member, event, now_ms)
             self._start_rebalance(now_ms)
@@ -266,15 +266,11 @@ class ClassicGroup:
             return
         self.is_changed = True
         former.join = None
+        result = self._generation(former, event.request)
         if event.can_skip_assignment:
-            self._send_generation(former, event.request, skips_assignment=is_leader)
+            self._responses.append(replace(result, skips_assignment=is_leader))
         else:  # a returning leader would compute a new assignment
-            self._responses.append(
-                JoinResult(
-                    event.request, ErrorCode.NONE, former.member_id, self.generation, self.protocol_type, self.protocol,
-                    leader or "",
-                )
-            )  # fmt: skip
+            self._responses.append(replace(result, leader=leader or "", members=()))
 
     def _sync(self, event: ClassicSync, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
@@ -413,7 +409,7 @@ class ClassicGroup:
         self._wait_for_members(now_ms)
         self.state = ClassicGroupState.COMPLETING
         for member in joined:
-            self._send_generation(member, member.join)
+            self._responses.append(self._generation(member, member.join))
             member.join, member.is_new, member.owes_sync = None, False, True
             member.deadline_ms = now_ms + member.session_timeout_ms
 
@@ -431,16 +427,13 @@ class ClassicGroup:
             self._responses.append(SyncResult(member.sync, code))
         member.join = member.sync = None
 
-    def _send_generation(
-        self, member: ClassicGroupMember, request: Hashable, *, skips_assignment: bool = False
-    ) -> None:
+    def _generation(self, member: ClassicGroupMember, request: Hashable) -> JoinResult:
+        """Return the current generation, as the response to a join. Only the leader learns the members."""
         members: Iterable[ClassicGroupMember] = self.members.values() if member.member_id == self.leader else ()
         described = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
-        self._responses.append(
-            JoinResult(
-                request, ErrorCode.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
-                self.leader or "", described, skips_assignment,
-            )
+        return JoinResult(
+            request, ErrorCode.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
+            self.leader or "", described,
         )  # fmt: skip
 
     def _send_assignments(self) -> None:

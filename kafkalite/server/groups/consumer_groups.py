@@ -618,24 +618,15 @@ class ConsumerGroups:
             raise StaleMemberEpochError(f"member {member_id} has left group {group_id!r}: join again")
 
     def commit(
-        self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _instance_id: str | None = None
+        self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _: object = None, write: Write | None = None
     ) -> dict[TopicPartition, ErrorCode]:
-        """Commit a client's offsets, and return a code for each."""
-        codes = self._commit(group_id, offsets, member_id, epoch)
-        return codes if self._clients[group_id, member_id].classic is None else _with_generations(codes)
-
-    def commit_in_transaction(
-        self, group_id: str, offsets: Offsets, write: Write, member_id: str, epoch: int, _instance_id: str | None = None
-    ) -> dict[TopicPartition, ErrorCode]:
-        """Like `commit`, for offsets in a transaction. Producers expect a different code for a stale epoch."""
-        return _with_generations(self._commit(group_id, offsets, member_id, epoch, write))
-
-    def _commit(
-        self, group_id: str, offsets: Offsets, member_id: str, epoch: int, write: Write | None = None
-    ) -> dict[TopicPartition, ErrorCode]:
-        client = self._clients[group_id, member_id]
-        code = ErrorCode.NONE if client.may_commit(epoch, offsets) else ErrorCode.STALE_MEMBER_EPOCH
-        return commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
+        """Like `ClassicGroups.commit`. Producers and classic members expect a different code for a stale epoch."""
+        client, stale = self._clients[group_id, member_id], ErrorCode.STALE_MEMBER_EPOCH
+        code = ErrorCode.NONE if client.may_commit(epoch, offsets) else stale
+        codes = commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
+        if write is None and client.classic is None:
+            return codes
+        return {partition: ErrorCode.ILLEGAL_GENERATION if one is stale else one for partition, one in codes.items()}
 
     def _refuse_foreign(self, client: ClientMember, offsets: Offsets, snapshot: Snapshot) -> None:
         """Raise `FencedMemberError` unless the client is a member, and no other member owns one of the partitions."""
@@ -652,12 +643,6 @@ class ConsumerGroups:
         group = load(snapshot, member.group_id, self._engine.member_files).group
         if others := sorted(filter(None, map(group.owner, logs - owned))):
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
-
-
-def _with_generations(codes: Mapping[TopicPartition, ErrorCode]) -> dict[TopicPartition, ErrorCode]:
-    """Return the codes of a commit for a client that knows generations, but no member epochs."""
-    stale = ErrorCode.STALE_MEMBER_EPOCH
-    return {partition: ErrorCode.ILLEGAL_GENERATION if code is stale else code for partition, code in codes.items()}
 
 
 def _retained_bytes(names: Sequence[str], classic: ClassicMemberMetadata | None) -> int:

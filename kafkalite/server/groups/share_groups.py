@@ -141,17 +141,32 @@ class ShareGroups:
         self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer
     ) -> ShareSession:
         """Record a member's subscription; `assign` gives it an epoch. Raises `RefusalError`, `InvalidGroupIdError`."""
-        return await self._enter(group_id, member_id, topics, client, peer)
+        check_group_id(group_id)
+        if not 0 < len(member_id) <= MAX_MEMBER_ID_LENGTH:
+            raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
+        key = group_id, member_id
+        session = self._sessions.get(key)
+        self._admission.admit(key, peer, subscription_bytes(topics))
+        if session is None:
+            member = ServedMember(self._engine, self._logs, key, client, self._settings)
+            session = self._sessions[key] = ShareSession(member, self._settings["group_share_session_timeout_ms"])
+        session.last_request_at = clock.elapsed()
+        try:
+            await self._threads.call(lambda: session.member.enter(topics))
+        except KafkaliteError:
+            if not session.member.is_entered:
+                self._sessions.pop(key, None)
+            raise
+        session.topics = topics
+        if self._ticking is None:
+            self._ticking = asyncio.get_running_loop().create_task(self._tick())
+        return session
 
     async def heartbeat(
         self, group_id: str, member_id: str, epoch: int, topics: Sequence[str] | None, peer: Peer
     ) -> ShareSession:
         """Record a member's heartbeat and its current subscription. Raises `RefusalError`."""
-        session = self._sessions.get((group_id, member_id))
-        if session is None or session.member_epoch == JOIN:
-            raise RefusalError(
-                ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: join again"
-            )
+        session = self._joined(group_id, member_id, "join again")
         if epoch not in (session.member_epoch, session.previous_epoch, session.sent_epoch):
             raise RefusalError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
@@ -192,11 +207,7 @@ class ShareGroups:
 
     async def leave(self, group_id: str, member_id: str) -> None:
         """End a membership. The client may acknowledge its records until its session ends. Raises `RefusalError`."""
-        session = self._sessions.get((group_id, member_id))
-        if session is None or session.member_epoch == JOIN:
-            raise RefusalError(
-                ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: it has left"
-            )
+        session = self._joined(group_id, member_id, "it has left")
         session.member_epoch = JOIN
         await self._threads.call(session.member.leave)
         await self._forget(session)
@@ -213,7 +224,7 @@ class ShareGroups:
         if known is not None and known.stream is not None and known.stream.is_ended:
             await self.end(known)
             known = self._sessions.get((group_id, member_id))
-        session = known or await self._enter(group_id, member_id, (), client, stream)
+        session = known or await self.join(group_id, member_id, (), client, stream)
         session.last_request_at = clock.elapsed()
         session.stream, session.partition_ids, session.epoch = stream, {}, OPEN
         session.advance()
@@ -253,29 +264,10 @@ class ShareGroups:
             del self._sessions[key]
             await self._threads.call(member.end)
 
-    async def _enter(
-        self, group_id: str, member_id: str, topics: Sequence[str], client: Client, peer: Peer
-    ) -> ShareSession:
-        check_group_id(group_id)
-        if not 0 < len(member_id) <= MAX_MEMBER_ID_LENGTH:
-            raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
-        key = group_id, member_id
-        session = self._sessions.get(key)
-        self._admission.admit(key, peer, subscription_bytes(topics))
-        if session is None:
-            names = group_id, member_id
-            member = ServedMember(self._engine, self._logs, names, client, self._settings)
-            session = self._sessions[key] = ShareSession(member, self._settings["group_share_session_timeout_ms"])
-        session.last_request_at = clock.elapsed()
-        try:
-            await self._threads.call(lambda: session.member.enter(topics))
-        except KafkaliteError:
-            if not session.member.is_entered:
-                self._sessions.pop(key, None)
-            raise
-        session.topics = topics
-        if self._ticking is None:
-            self._ticking = asyncio.get_running_loop().create_task(self._tick())
+    def _joined(self, group_id: str, member_id: str, hint: str) -> ShareSession:
+        session = self._sessions.get((group_id, member_id))
+        if session is None or session.member_epoch == JOIN:
+            raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"group {group_id!r} has no member {member_id!r}: {hint}")
         return session
 
     def _is_member(self, key: MemberKey) -> bool:

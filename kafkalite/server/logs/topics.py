@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 from kafkalite.api.store import Store, engine_of
 from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
 from kafkalite.errors import (
+    InvalidRequestError,
     InvalidTopicError,
     KafkaliteError,
     TopicSettingsError,
@@ -66,11 +67,9 @@ def duplicates(names: Iterable[T]) -> set[T]:
     return {name for name, count in Counter(names).items() if count > 1}
 
 
-def duplicate_topic_error(name: str | None) -> RefusalError:
-    """Return the error for a topic that a request would change twice."""
-    return RefusalError(
-        ErrorCode.INVALID_REQUEST, f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once"
-    )
+def duplicate_topic_error(name: str | None) -> InvalidRequestError:
+    """Return the error for a topic that a request names twice."""
+    return InvalidRequestError(f"the request names topic {repr(name)[:MAX_QUOTED]} twice: name it once")
 
 
 def lookup_code_of(error: KafkaliteError, name: str | None) -> int:
@@ -99,17 +98,12 @@ class ServedTopics:
             with contextlib.suppress(UnknownTopicError):  # its message has the store's path
                 return self._engine.topic(name or "")
             raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} does not exist: create it, or check the name")
-        known = self._names.get(topic_id)
-        if known is None:
-            known = self._look_up(topic_id)
-        try:
-            topic = self._engine.topic(known)
-        except UnknownTopicError:
-            topic = None
-        if topic is None or topic.topic_id != topic_id:
-            self._names.pop(topic_id, None)
-            raise _unknown(topic_id)
-        return topic
+        known = self._names.get(topic_id) or self._look_up(topic_id)
+        with contextlib.suppress(UnknownTopicError):
+            if (topic := self._engine.topic(known)).topic_id == topic_id:
+                return topic
+        self._names.pop(topic_id, None)
+        raise _unknown(topic_id)
 
     def _look_up(self, topic_id: bytes) -> str:
         """Find a topic's name by its id."""
@@ -120,6 +114,14 @@ class ServedTopics:
             self._names.clear()
         self._names[topic_id] = topic.name
         return topic.name
+
+    def partition_error(self, name: str, partition: int) -> tuple[int, str] | None:
+        """Return an error code and a message unless a partition exists."""
+        try:
+            self.find(name).log_id(partition)
+        except KafkaliteError as error:
+            return code_of(error), str(error)
+        return None
 
     def create(self, name: str, partitions: int, settings: Mapping[str, Any]) -> TopicState:
         """Create a topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
@@ -146,10 +148,8 @@ class ServedTopics:
         """Return all topics, sorted by name."""
         found = []
         for name in self.names():
-            try:
+            with contextlib.suppress(UnknownTopicError):  # just deleted
                 found.append(self._engine.topic(name))
-            except UnknownTopicError:  # just deleted
-                continue
         return found
 
 

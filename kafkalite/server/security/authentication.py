@@ -43,7 +43,7 @@ class Authentication:
 
     def __init__(self, broker: Broker, stream: RequestStream) -> None:
         self._broker = broker
-        self._stream = stream
+        self.stream = stream
         peer = stream.transport.get_extra_info("peername") or ("",)  # none if already disconnected
         self._host: str = peer[0]
         self.client = ClientIdentity(f"User:{ANONYMOUS}", self._host)
@@ -63,10 +63,10 @@ class Authentication:
 
     async def check(self, what: str, *, may_expire: bool = True) -> None:
         """Raise `AuthenticationError` unless the client has a valid login, or needs none; `what` names its request."""
-        if self._stream.user is None and not self._broker.authorizer.had_users:
+        if self.stream.user is None and not self._broker.authorizer.had_users:
             await self._broker.until_readable()
         is_expired = may_expire and self._end_ms and clock.boot_ms() >= self._end_ms
-        if is_expired or (self._stream.user is None and self._broker.authorizer.requires_login()):
+        if is_expired or (self.stream.user is None and self._broker.authorizer.requires_login()):
             raise AuthenticationError(
                 f"it sent {what} before it logged in: set sasl.username and sasl.password in the client"
             )
@@ -99,7 +99,7 @@ class Authentication:
                 raise ValueError("no mechanism was chosen")
             return await self._check_password(message) if self._mechanism == PLAIN else self._answer_scram(message)
         except ValueError:
-            rarely.warning("a client at %s could not log in", self._stream.transport.get_extra_info("peername"))
+            rarely.warning("a client at %s could not log in", self.stream.transport.get_extra_info("peername"))
             self.mechanisms, self._mechanism = [], ""
             raise AuthenticationError(
                 "the user name or the password is wrong: check sasl.username and sasl.password; on the server, "
@@ -110,7 +110,7 @@ class Authentication:
         """Check a PLAIN message: an optional authorization id, the username and the password."""
         authorization_id, self._name, password = message.decode().split("\0")
         check = partial(is_password, self._broker.engine, self._name, password)
-        with self._stream.cancelable():
+        with self.stream.cancelable():
             is_correct = await self._broker.threads.call_unless_canceled(check, LOGINS)
         if not is_correct or authorization_id not in ("", self._name):
             raise ValueError("the password is wrong")
@@ -141,7 +141,7 @@ class Authentication:
 
     def _succeed(self, message: bytes) -> bytes:
         self.client, self._mechanism = ClientIdentity(f"User:{self._name}", self._host), ""
-        self._stream.log_in(self._name)
+        self.stream.log_in(self._name)
         self.lifetime_ms = self._broker.settings["connections_max_reauth_ms"]
         self._end_ms = clock.boot_ms() + self.lifetime_ms if self.lifetime_ms else 0
         return message

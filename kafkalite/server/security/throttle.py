@@ -49,8 +49,7 @@ class Throttle:
 
     def wait_ms(self, name: str, user: str, client_id: str, size: int) -> int:
         """Count a client's bytes against the quota `name`, and return the throttle time."""
-        quotas = self._authorizer.known.quotas
-        found = _applied(quotas, name, user, client_id) if quotas else None
+        found = _applied(self._authorizer.known.quotas, name, user, client_id)
         if found is None:
             return 0
         rate, sharing = found
@@ -66,8 +65,7 @@ class Throttle:
 
     def max_fetch_bytes(self, user: str, client_id: str, limit: int) -> int:
         """Return `limit`, capped at the capacity of the client's fetch bucket."""
-        quotas = self._authorizer.known.quotas
-        found = _applied(quotas, CONSUMER, user, client_id) if quotas else None
+        found = _applied(self._authorizer.known.quotas, CONSUMER, user, client_id)
         return limit if found is None else min(limit, int(found[0] * WINDOW_SECONDS))
 
 
@@ -75,7 +73,7 @@ def _applied(
     quotas: Mapping[Entity, Mapping[str, float]], name: str, user: str, client_id: str
 ) -> tuple[float, Entity] | None:
     """Return the rate that applies to a client, and the entity that shares it."""
-    for entity, sharing in _entities(user, client_id):
+    for entity, sharing in _entities(user, client_id) if quotas else ():
         rate = quotas.get(entity, {}).get(name)
         if rate is not None:
             return rate, sharing
