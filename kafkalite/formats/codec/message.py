@@ -16,6 +16,8 @@ its size: that is how Kafka extends messages.
 """
 
 import struct
+from collections.abc import Callable
+from functools import cache
 from typing import Final, TypeVar
 
 from kafkalite.errors import ConfigError
@@ -26,8 +28,8 @@ from kafkalite.formats.codec.fields import Struct
 Chunk = bytes | bytearray | memoryview
 S = TypeVar("S", bound=Struct)
 
-_ENCODERS: Final[dict[tuple[type[Struct], int, bool], Encoder]] = {}
-_DECODERS: Final[dict[tuple[type[Struct], int, bool], Decoder]] = {}
+_encoder: Final[Callable[..., Encoder]] = cache(compile_encoder)
+_decoder: Final[Callable[..., Decoder]] = cache(compile_decoder)
 
 
 def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Struct] | None = None) -> list[Chunk]:
@@ -36,10 +38,7 @@ def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Stru
     With a `table`, a class that the message inherits from, the fields of that one are written. Raises `ConfigError`
     for a text that no message can hold; any other value outside its type is an `AssertionError`.
     """
-    key = table or type(message), version, is_flexible
-    encoder = _ENCODERS.get(key)
-    if encoder is None:
-        encoder = _ENCODERS[key] = compile_encoder(*key)
+    encoder = _encoder(table or type(message), version, is_flexible)
     chunks: list[Chunk] = [bytearray()]
     try:
         encoder(message, chunks)
@@ -71,9 +70,7 @@ def fill_counting(
 
     `form` is the table, the version, and whether that version is flexible.
     """
-    decoder = _DECODERS.get(form)
-    if decoder is None:
-        decoder = _DECODERS[form] = compile_decoder(*form)
+    decoder = _decoder(*form)
     try:
         return decoder(message, raw, at, max_items)
     except (struct.error, IndexError) as error:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from kafkalite.formats.records.native import Columns, HeaderTuple, pick
+from kafkalite.formats.records.native import Columns, pick
 from kafkalite.formats.tables.readers import RawBatch, TopicReader
 from kafkalite.model import Position, RawRecord
 
@@ -45,28 +45,20 @@ class _Builder:
 
     def __init__(self) -> None:
         self.partitions: list[int] = []
-        self._offsets: list[int] = []
-        self._timestamps_ms: list[int] = []
-        self._keys: list[bytes | None] = []
-        self._values: list[bytes | None] = []
-        self._headers: list[HeaderTuple] = []
+        self._columns: list[list[Any]] = [[] for _ in Columns._fields]
         self._size = 0
 
     def add(self, batch: RawBatch) -> bool:
         """Add a batch, and return whether the chunk is full."""
         values = batch.values
         self.partitions += [batch.partition] * len(values)
-        self._offsets += batch.offsets
-        self._timestamps_ms += batch.timestamps_ms
-        self._keys += batch.keys
-        self._values += values
-        self._headers += batch.headers
+        for name, column in zip(Columns._fields, self._columns, strict=True):
+            column.extend(getattr(batch, name))
         self._size += size_of(values)
         return len(self.partitions) >= CHUNK_RECORDS or self._size >= CHUNK_BYTES
 
     def build(self) -> Chunk:
-        columns = Columns(self._offsets, self._timestamps_ms, self._keys, self._values, self._headers)
-        return Chunk(self.partitions, columns)
+        return Chunk(self.partitions, Columns(*self._columns))
 
 
 def size_of(values: Sequence[Any]) -> int:
