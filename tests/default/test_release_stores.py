@@ -41,10 +41,7 @@ CHECKSUMS = {
 }
 """The SHA-256 of each file, oldest release first. Add lines, and never change one."""
 VERSIONS = [name.removesuffix(".tar.xz") for name in CHECKSUMS if name.endswith(".tar.xz")]
-NEVER_WRITTEN = {
-    "ConsumerGroupRegularExpression", "ShareGroupCurrentMemberAssignment", "ShareGroupMemberMetadata",
-    "ShareGroupTargetAssignmentMember", "ShareGroupTargetAssignmentMetadata", "ShareUpdate",
-}  # fmt: skip
+NEVER_WRITTEN = {"ShareGroupMemberMetadata"}
 """Kafka's internal records that kafkalite can decode, but does not append to a journal."""
 FORMAT = Path(__file__).parents[2] / "docs" / "format.md"
 

@@ -1,6 +1,6 @@
 """The records of `__consumer_offsets` that describe a group: its epoch, members and assignments.
 
-Kinds 2 to 16 of the table in `internal_records`, which reads them. Consumer groups are KIP-848's, share groups are
+Kinds 2 to 15 of the table in `internal_records`, which reads them. Consumer groups are KIP-848's, share groups are
 KIP-932's. One group is several records, each with one concern, so that a change writes only what it changes:
 
     metadata                    the group's epoch: raised with every change
@@ -145,22 +145,6 @@ class ConsumerGroupCurrentMemberAssignment(MemberKey):
     partitions_pending_revocation: Assignment
 
 
-class RegularExpressionKey(InternalRecord):
-    """The key of a pattern that a group subscribes to."""
-
-    group_id: String
-    regular_expression: String
-
-
-class ConsumerGroupRegularExpression(RegularExpressionKey):
-    """The topics that a subscribed pattern matched, resolved against this version of the catalog at this time."""
-
-    KIND = 16
-    topics: Sequence[String]
-    version: Int64
-    timestamp_ms: Int64
-
-
 # Share groups (KIP-932)
 
 
@@ -180,31 +164,6 @@ class ShareGroupMetadata(GroupKey):
     KIND = 11
     epoch: Int32
     metadata_hash: Int64 = 0
-
-
-class ShareGroupTargetAssignmentMetadata(GroupKey):
-    """The group's target assignment is the one computed for this epoch, finished at this time (0: not known)."""
-
-    KIND = 12
-    assignment_epoch: Int32
-    assignment_timestamp_ms: Int64 = field(tag=0, default=0)
-
-
-class ShareGroupTargetAssignmentMember(MemberKey):
-    """The target assignment of a share group member."""
-
-    KIND = 13
-    topic_partitions: Assignment
-
-
-class ShareGroupCurrentMemberAssignment(MemberKey):
-    """The current assignment of a share group member; the states are those of a consumer group member."""
-
-    KIND = 14
-    member_epoch: Int32
-    previous_member_epoch: Int32
-    state: Int8
-    assigned_partitions: Assignment
 
 
 class TopicPartitions(Struct):
@@ -239,11 +198,7 @@ KINDS: Final[tuple[type[InternalRecord], ...]] = (
     ConsumerGroupTargetAssignmentMetadata,
     ConsumerGroupTargetAssignmentMember,
     ConsumerGroupCurrentMemberAssignment,
-    ConsumerGroupRegularExpression,
     ShareGroupMemberMetadata,
     ShareGroupMetadata,
-    ShareGroupTargetAssignmentMetadata,
-    ShareGroupTargetAssignmentMember,
-    ShareGroupCurrentMemberAssignment,
     ShareGroupStatePartitionMetadata,
 )

@@ -6,9 +6,9 @@ Kafka.
 
     log                        kinds
     1 __consumer_offsets       0, 1 offsets here, the others in `group_records`:
-                               2 classic groups   3 to 8, 16 consumer groups   10 to 15 share groups
+                               2 classic groups   3 to 8 consumer groups   10, 11, 15 share groups
     2 __transaction_state      0 transactions
-    3 __share_group_state      0, 1 a share group's progress in a partition
+    3 __share_group_state      0 a share group's progress in a partition
 
 A key starts with the group, so `group_prefix` gives the range of all records of one kind and group.
 
@@ -328,18 +328,6 @@ class ShareSnapshot(ShareStateKey):
     state_batches: Sequence[StateBatch] = ()
 
 
-class ShareUpdate(ShareStateKey):
-    """The changes since the snapshot of `snapshot_epoch`; a `start_offset` of -1 means unchanged."""
-
-    LOG_ID = SHARE_GROUP_STATE
-    KIND = 1
-    snapshot_epoch: Int32
-    leader_epoch: Int32
-    start_offset: Int64 = -1
-    delivery_complete_count: Int32 = field(tag=0, default=-1)
-    state_batches: Sequence[StateBatch] = ()
-
-
 LEGACY_OFFSET_COMMIT: Final = 0
 """The kind of offset commits from before Kafka 0.9.0, whose keys and values read as those of version 0 do."""
 
@@ -348,7 +336,6 @@ KINDS: Final[tuple[type[InternalRecord], ...]] = (
     *group_records.KINDS,
     TransactionLog,
     ShareSnapshot,
-    ShareUpdate,
 )
 
 RECORDS: Final[Mapping[tuple[int, int], type[InternalRecord]]] = {

@@ -43,7 +43,6 @@ from kafkalite.formats.codec.internal_records import (
     OffsetCommit,
     OffsetCommits,
     ShareSnapshot,
-    ShareUpdate,
     StateBatch,
     TransactionLog,
     Unknown,
@@ -150,9 +149,6 @@ CASES: dict[str, InternalRecord] = {
             TopicMetadata(topic_id=TWO, topic="pages", partition_count=1),
         ),
     ),
-    "regex": groups.ConsumerGroupRegularExpression(
-        group_id=GROUP, regular_expression="order.*", topics=("orders", "orders-2"), version=11, timestamp_ms=NOON
-    ),
     "member_bare": ConsumerGroupMemberMetadata(group_id=GROUP, member_id=MEMBER),
     "member_full": JOINED,
     "member_classic": replace(
@@ -188,20 +184,6 @@ CASES: dict[str, InternalRecord] = {
         subscribed_topic_names=("orders",),
     ),
     "share_group": groups.ShareGroupMetadata(group_id=GROUP, epoch=3, metadata_hash=5),
-    "share_target": groups.ShareGroupTargetAssignmentMetadata(
-        group_id=GROUP, assignment_epoch=3, assignment_timestamp_ms=NOON
-    ),
-    "share_target_member": groups.ShareGroupTargetAssignmentMember(
-        group_id=GROUP, member_id=MEMBER, topic_partitions={ONE: (1,)}
-    ),
-    "share_current": groups.ShareGroupCurrentMemberAssignment(
-        group_id=GROUP,
-        member_id=MEMBER,
-        member_epoch=3,
-        previous_member_epoch=2,
-        state=0,
-        assigned_partitions={ONE: (1,)},
-    ),
     "share_state_partitions": groups.ShareGroupStatePartitionMetadata(
         group_id=GROUP,
         initializing_topics=(TopicPartitions(topic_id=ONE, topic="orders", partitions=(0, 1)),),
@@ -235,14 +217,6 @@ CASES: dict[str, InternalRecord] = {
         ),
         delivery_complete_count=6,
     ),
-    "share_update": ShareUpdate(
-        group_id=GROUP,
-        topic_id=ONE,
-        partition=1,
-        snapshot_epoch=1,
-        leader_epoch=3,
-        state_batches=(StateBatch(first_offset=10, last_offset=19, delivery_state=2, delivery_count=1),),
-    ),
     "transaction_empty": replace(ONGOING, status=0, partitions=None),
     "transaction_ongoing": ONGOING,
     "transaction_full": replace(
@@ -260,13 +234,26 @@ OLD_KEY = {"offset_legacy"}
 KINDS_OF_OFFSETS = {b"\0\0", b"\0\1"}
 
 
-def golden() -> Iterator[tuple[str, int, bytes, bytes]]:
+UNUSED_KINDS = ("regex", "share_target", "share_target_member", "share_current", "share_update")
+"""Records that only Kafka writes."""
+
+
+def golden(*, unused: bool = False) -> Iterator[tuple[str, int, bytes, bytes]]:
     for line in GOLDEN.read_text().splitlines():
         name, version, key, value = line.split()
-        yield name, int(version), bytes.fromhex(key), bytes.fromhex(value)
+        if (name in UNUSED_KINDS) == unused:
+            yield name, int(version), bytes.fromhex(key), bytes.fromhex(value)
 
 
 every_golden = for_each(golden())
+
+
+def test_kinds_that_only_kafka_writes_are_kept_as_they_are() -> None:
+    for name, _, key, value in golden(unused=True):
+        log_id = ShareSnapshot.LOG_ID if name == "share_update" else CONSUMER_OFFSETS
+        assert decode(log_id, key, value) == Unknown(log_id, key, value)
+
+
 every_stored = for_each((name, key, value) for name, _, key, value in golden())
 every_kind = for_each(KINDS)
 
@@ -582,7 +569,15 @@ def test_the_longest_keys_fit_the_index() -> None:
     longest: list[InternalRecord] = [
         OffsetCommit(group_id=group, topic="t" * 249, partition=2**31 - 1, offset=0, commit_timestamp_ms=NOON),
         ConsumerGroupMemberMetadata(group_id=group, member_id="m" * MAX_MEMBER_ID_SIZE),
-        ShareUpdate(group_id=group, topic_id=ONE, partition=0, snapshot_epoch=0, leader_epoch=0),
+        ShareSnapshot(
+            group_id=group,
+            topic_id=ONE,
+            partition=0,
+            snapshot_epoch=0,
+            start_offset=0,
+            create_timestamp_ms=0,
+            write_timestamp_ms=0,
+        ),
     ]
     assert max(len(record.key()) for record in longest) == MAX_KEY_SIZE
     assert len(b"\x08" + bytes([CONSUMER_OFFSETS])) + MAX_KEY_SIZE == INDEX_KEY_LIMIT
