@@ -18,70 +18,57 @@ backend does not report has no sample: Apache Kafka has only offsets and groups.
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from kafkalite import GroupInfo, Store
 from kafkalite.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 
 with Extra("kafkalite.metrics", "metrics", error=ModuleNotFoundError):
-    from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
+    from prometheus_client.metrics_core import Metric
     from prometheus_client.registry import Collector
 
 __all__ = ["StoreCollector"]
 
 
-class _Family(NamedTuple):
-    kind: Any
-    description: str
-    labels: str = ""
-
-
 FAMILIES: Final = {
-    "kafka_topic_partitions": _Family(GaugeMetricFamily, "Partitions of a topic.", "topic"),
-    "kafka_topic_partition_current_offset": _Family(
-        GaugeMetricFamily, "End offset: the offset of the next record.", "topic partition"
+    "kafka_topic_partitions": ("gauge", "Partitions of a topic."),
+    "kafka_topic_partition_current_offset": ("gauge", "End offset: the offset of the next record."),
+    "kafka_topic_partition_oldest_offset": ("gauge", "Log start offset."),
+    "kafka_log_log_size": ("gauge", "Bytes of the batches, compressed."),
+    "kafka_server_brokertopicmetrics_messagesin_total": (
+        "counter",
+        'Records appended; with topic="" to the whole store.',
     ),
-    "kafka_topic_partition_oldest_offset": _Family(GaugeMetricFamily, "Log start offset.", "topic partition"),
-    "kafka_log_log_size": _Family(GaugeMetricFamily, "Bytes of the batches, compressed.", "topic partition"),
-    "kafka_server_brokertopicmetrics_messagesin_total": _Family(
-        CounterMetricFamily, 'Records appended; with topic="" to the whole store.', "topic"
+    "kafka_server_brokertopicmetrics_bytesin_total": (
+        "counter",
+        'Bytes appended, compressed; with topic="" to the whole store.',
     ),
-    "kafka_server_brokertopicmetrics_bytesin_total": _Family(
-        CounterMetricFamily, 'Bytes appended, compressed; with topic="" to the whole store.', "topic"
+    "kafka_consumergroup_members": ("gauge", "Members of a group."),
+    "kafka_consumergroup_current_offset": ("gauge", "Committed offset: the next one to read; -1 for none."),
+    "kafka_consumergroup_lag": ("gauge", "Offsets from the committed one to the end; -1 for none."),
+    "kafka_consumergroup_current_offset_sum": ("gauge", "Sum of the committed offsets of a topic."),
+    "kafka_consumergroup_lag_sum": ("gauge", "Lag in a topic."),
+    "kafka_log_logflushstats_logflushrateandtimems": (
+        "summary",
+        "Number of flushes, and their duration in milliseconds.",
     ),
-    "kafka_consumergroup_members": _Family(GaugeMetricFamily, "Members of a group.", "consumergroup"),
-    "kafka_consumergroup_current_offset": _Family(
-        GaugeMetricFamily, "Committed offset: the next one to read; -1 for none.", "consumergroup topic partition"
-    ),
-    "kafka_consumergroup_lag": _Family(
-        GaugeMetricFamily, "Offsets from the committed one to the end; -1 for none.", "consumergroup topic partition"
-    ),
-    "kafka_consumergroup_current_offset_sum": _Family(
-        GaugeMetricFamily, "Sum of the committed offsets of a topic.", "consumergroup topic"
-    ),
-    "kafka_consumergroup_lag_sum": _Family(GaugeMetricFamily, "Lag in a topic.", "consumergroup topic"),
-    "kafka_log_logflushstats_logflushrateandtimems": _Family(
-        SummaryMetricFamily, "Number of flushes, and their duration in milliseconds."
-    ),
-    "kafkalite_commits_total": _Family(CounterMetricFamily, "Atomic commits."),
-    "kafkalite_segments": _Family(GaugeMetricFamily, "Segments of the journal."),
-    "kafkalite_journal_bytes": _Family(GaugeMetricFamily, "Bytes of the journal's segments."),
-    "kafkalite_index_bytes": _Family(GaugeMetricFamily, "Disk space used by the index."),
-    "kafkalite_disk_free_bytes": _Family(GaugeMetricFamily, "Available space on the store's file system."),
-    "kafkalite_disk_size_bytes": _Family(GaugeMetricFamily, "Size of the store's file system."),
-    "kafkalite_unpublished_bytes": _Family(
-        GaugeMetricFamily, "Bytes appended, and neither flushed nor visible to readers yet."
-    ),
-    "kafkalite_era": _Family(GaugeMetricFamily, "Number of index rebuilds after a power cut or damage."),
-    "kafkalite_cleaning": _Family(GaugeMetricFamily, "1 while a process cleans, checks or backs up the store."),
-    "kafkalite_backup_lag_seconds": _Family(GaugeMetricFamily, "Age of the oldest commit that the backup lacks."),
-    "kafkalite_backup_lag_bytes": _Family(GaugeMetricFamily, "Bytes of the journal that the backup lacks."),
+    "kafkalite_commits_total": ("counter", "Atomic commits."),
+    "kafkalite_segments": ("gauge", "Segments of the journal."),
+    "kafkalite_journal_bytes": ("gauge", "Bytes of the journal's segments."),
+    "kafkalite_index_bytes": ("gauge", "Disk space used by the index."),
+    "kafkalite_disk_free_bytes": ("gauge", "Available space on the store's file system."),
+    "kafkalite_disk_size_bytes": ("gauge", "Size of the store's file system."),
+    "kafkalite_unpublished_bytes": ("gauge", "Bytes appended, and neither flushed nor visible to readers yet."),
+    "kafkalite_era": ("gauge", "Number of index rebuilds after a power cut or damage."),
+    "kafkalite_cleaning": ("gauge", "1 while a process cleans, checks or backs up the store."),
+    "kafkalite_backup_lag_seconds": ("gauge", "Age of the oldest commit that the backup lacks."),
+    "kafkalite_backup_lag_bytes": ("gauge", "Bytes of the journal that the backup lacks."),
 }
-"""The type, help text and labels of each metric."""
+"""The type and help text of each metric."""
 
-_Sample = tuple[Any, ...]
-"""A name, its label values, and a value. A summary has two values: count and sum."""
+_Sample = tuple[str, dict[str, str], float | None]
+"""A name, its labels, and a value unless it is unknown. A summary has two samples: `_count` and `_sum`."""
 
 
 class StoreCollector(Collector):
@@ -104,26 +91,20 @@ class StoreCollector(Collector):
         Raises:
             ClosedError: The store is closed.
         """
+        admin = self._store.admin
         with self._lock:
-            partitions, groups, stats = (
-                self._store.admin.partition_stats(),
-                self._store.admin.groups(),
-                self._store.admin.stats(),
-            )
-        families = {
-            name: kind(name, description, labels=labels.split())
-            for name, (kind, description, labels) in FAMILIES.items()
-        }
-        for name, labels, *values in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
-            if None not in values:
-                families[name].add_metric(labels, *values)
+            partitions, groups, stats = admin.partition_stats(), admin.groups(), admin.stats()
+        families = {name: Metric(name.removesuffix("_total"), text, kind) for name, (kind, text) in FAMILIES.items()}
+        for name, labels, value in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
+            if value is not None:
+                families[name if name in families else name.rpartition("_")[0]].add_sample(name, labels, value)
         return families.values()
 
 
 def _topic_samples(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
     counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
     for one in partitions:
-        labels = one.topic, str(one.partition)
+        labels = {"topic": one.topic, "partition": str(one.partition)}
         yield "kafka_topic_partition_current_offset", labels, one.end_offset
         yield "kafka_topic_partition_oldest_offset", labels, one.start_offset
         yield "kafka_log_log_size", labels, one.size_bytes
@@ -132,48 +113,41 @@ def _topic_samples(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
             records[one.topic] += one.appended_records
             appended[one.topic] += one.appended_bytes
     for topic, count in counts.items():
-        yield "kafka_topic_partitions", [topic], count
-        yield "kafka_server_brokertopicmetrics_messagesin_total", [topic], records.get(topic)
-        yield "kafka_server_brokertopicmetrics_bytesin_total", [topic], appended.get(topic)
+        yield "kafka_topic_partitions", {"topic": topic}, count
+        yield "kafka_server_brokertopicmetrics_messagesin_total", {"topic": topic}, records.get(topic)
+        yield "kafka_server_brokertopicmetrics_bytesin_total", {"topic": topic}, appended.get(topic)
 
 
 def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
     for group in groups:
-        name = group.group_id
-        yield "kafka_consumergroup_members", [name], len(group.members)
+        name = {"consumergroup": group.group_id}
+        yield "kafka_consumergroup_members", name, len(group.members)
         offsets, lags = Counter[str](), Counter[str]()
-        for partition in group.partitions:
-            labels = name, partition.topic, str(partition.partition)
-            yield (
-                "kafka_consumergroup_current_offset",
-                labels,
-                -1 if partition.committed is None else partition.committed,
-            )
-            yield "kafka_consumergroup_lag", labels, -1 if partition.lag is None else partition.lag
-            offsets[partition.topic] += partition.committed or 0
-            lags[partition.topic] += partition.lag or 0
+        for one in group.partitions:
+            labels = name | {"topic": one.topic, "partition": str(one.partition)}
+            yield "kafka_consumergroup_current_offset", labels, -1 if one.committed is None else one.committed
+            yield "kafka_consumergroup_lag", labels, -1 if one.lag is None else one.lag
+            offsets[one.topic] += one.committed or 0
+            lags[one.topic] += one.lag or 0
         for topic, offset in offsets.items():
-            yield "kafka_consumergroup_current_offset_sum", [name, topic], offset
-            yield "kafka_consumergroup_lag_sum", [name, topic], lags[topic]
+            yield "kafka_consumergroup_current_offset_sum", name | {"topic": topic}, offset
+            yield "kafka_consumergroup_lag_sum", name | {"topic": topic}, lags[topic]
 
 
 def _store_samples(stats: Stats) -> Iterator[_Sample]:
-    yield "kafka_server_brokertopicmetrics_messagesin_total", [""], stats.records
-    yield "kafka_server_brokertopicmetrics_bytesin_total", [""], stats.appended_bytes
-    yield (
-        "kafka_log_logflushstats_logflushrateandtimems",
-        [],
-        stats.flushes,
-        stats.flush_seconds and stats.flush_seconds * 1000,
-    )
-    yield "kafkalite_commits_total", [], stats.commits
-    yield "kafkalite_segments", [], stats.segments
-    yield "kafkalite_journal_bytes", [], stats.journal_bytes
-    yield "kafkalite_index_bytes", [], stats.index_bytes
-    yield "kafkalite_disk_free_bytes", [], stats.disk_free_bytes
-    yield "kafkalite_disk_size_bytes", [], stats.disk_size_bytes
-    yield "kafkalite_unpublished_bytes", [], stats.unpublished_bytes
-    yield "kafkalite_era", [], stats.era
-    yield "kafkalite_cleaning", [], stats.is_cleaning
-    yield "kafkalite_backup_lag_seconds", [], stats.backup_lag_seconds
-    yield "kafkalite_backup_lag_bytes", [], stats.backup_lag_bytes
+    yield "kafka_server_brokertopicmetrics_messagesin_total", {"topic": ""}, stats.records
+    yield "kafka_server_brokertopicmetrics_bytesin_total", {"topic": ""}, stats.appended_bytes
+    if stats.flush_seconds is not None:
+        yield "kafka_log_logflushstats_logflushrateandtimems_count", {}, stats.flushes
+        yield "kafka_log_logflushstats_logflushrateandtimems_sum", {}, stats.flush_seconds * 1000
+    yield "kafkalite_commits_total", {}, stats.commits
+    yield "kafkalite_segments", {}, stats.segments
+    yield "kafkalite_journal_bytes", {}, stats.journal_bytes
+    yield "kafkalite_index_bytes", {}, stats.index_bytes
+    yield "kafkalite_disk_free_bytes", {}, stats.disk_free_bytes
+    yield "kafkalite_disk_size_bytes", {}, stats.disk_size_bytes
+    yield "kafkalite_unpublished_bytes", {}, stats.unpublished_bytes
+    yield "kafkalite_era", {}, stats.era
+    yield "kafkalite_cleaning", {}, stats.is_cleaning
+    yield "kafkalite_backup_lag_seconds", {}, stats.backup_lag_seconds
+    yield "kafkalite_backup_lag_bytes", {}, stats.backup_lag_bytes
