@@ -1,7 +1,6 @@
 """The options of a continuous backup, for `kafkalite backup`, `serve` and `cluster run`."""
 
 import functools
-import importlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -9,6 +8,7 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli.app import CommandFailedError
+from kafkalite.cli.options import require_extra
 from kafkalite.cli.position import duration_ms
 
 if TYPE_CHECKING:
@@ -23,14 +23,6 @@ SETTINGS: Final = {
     "snapshot_interval": "The time between snapshots; by default 1d.",
     "max_retained_bytes": "Bytes of deleted records that stay on disk until they are uploaded; by default 1 GiB.",
 }
-
-
-def require_extra() -> None:
-    """Raise `CommandFailedError` unless `kafkalite.backup` can be imported."""
-    try:
-        importlib.import_module("kafkalite.backup")
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(str(error)) from error  # the message names the extra
 
 
 def last_upload_failed(store: str) -> CommandFailedError:
@@ -66,7 +58,7 @@ def uploader_options(prefix: str = "") -> Callable[[Command], Command]:
 
 def uploader_for(url: str, settings: dict[str, Any]) -> MakeUploader:
     """Return a function that creates the uploader of a store. Raises `ConfigError` for a bad URL."""
-    require_extra()
+    require_extra("kafkalite.backup")
     from kafkalite.backup import Uploader  # noqa: PLC0415  (it needs the extra)
     from kafkalite.backup.bucket import Bucket  # noqa: PLC0415  (as above)
     from kafkalite.backup.shipper import MIN_RETENTION  # noqa: PLC0415  (as above)

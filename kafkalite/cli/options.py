@@ -16,6 +16,7 @@ import functools
 import re
 from collections.abc import Callable
 from difflib import get_close_matches
+from importlib import import_module
 from typing import Any, Final, TextIO, TypeVar
 
 import rich_click as click
@@ -81,6 +82,14 @@ def is_url(store: str) -> bool:
     return store.startswith("kafka://")
 
 
+def require_extra(module: str) -> None:
+    """Import a package of kafkalite, or fail with its message, which names the extra that it needs."""
+    try:
+        import_module(module)
+    except ModuleNotFoundError as error:
+        raise CommandFailedError(str(error)) from error
+
+
 def _given(store: str | None, allows_url: bool, allows_memory: bool) -> str:
     if not store:
         raise click.UsageError(
@@ -104,6 +113,11 @@ def _given(store: str | None, allows_url: bool, allows_memory: bool) -> str:
 def json_option(command: F) -> F:
     """Add `as_json: bool` from `--json`: one JSON object per line instead of tables."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
+
+
+partitions_option = functools.partial(
+    click.option, "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N"
+)
 
 
 def start_option(command: F) -> F:

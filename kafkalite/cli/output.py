@@ -161,6 +161,11 @@ def json_member(name: str, value: bytes | None) -> dict[str, str | None]:
         return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
+def json_content(key: bytes | None, value: bytes | None) -> dict[str, Any]:
+    """Return the key and the value of a record as JSON members."""
+    return json_member("key", key) | json_member("value", value)
+
+
 def preview(data: bytes | None, length: int = 60) -> str:
     """Return the beginning of a key or value as one printable line."""
     text = "" if data is None else data[: 4 * length + 1].decode(errors="replace")
@@ -190,34 +195,20 @@ def progress(what: str, total: int | None = None, unit: Unit = "items") -> Itera
         return
     bar = Progress(*_columns(total, unit), console=screen, transient=True)
     task = bar.add_task(escape(printable(what)), total=total)
-    step = _Step(bar, lambda n: bar.advance(task, n))
+    completed, due = 0, bar.get_time() + SILENT_SECONDS
+
+    def step(done: int) -> None:
+        nonlocal completed, due
+        completed += done
+        if (now := bar.get_time()) >= due:  # at most a few times a second
+            due = now + STEP_SECONDS
+            bar.update(task, completed=completed)
+            bar.start()  # unless it has started
+
     try:
         yield step
     finally:
         bar.stop()
-
-
-class _Step:
-    """Advances a bar at most a few times a second, and shows it after the first second."""
-
-    def __init__(self, bar: Progress, advance: Callable[[int], None]) -> None:
-        self._bar = bar
-        self._advance = advance
-        self._pending = 0
-        self._due = bar.get_time() + SILENT_SECONDS
-        self._is_shown = False
-
-    def __call__(self, done: int) -> None:
-        self._pending += done
-        now = self._bar.get_time()
-        if now < self._due:
-            return
-        self._due = now + STEP_SECONDS
-        self._advance(self._pending)
-        self._pending = 0
-        if not self._is_shown:
-            self._is_shown = True
-            self._bar.start()
 
 
 def _columns(total: int | None, unit: Unit) -> list[Any]:

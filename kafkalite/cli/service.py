@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any, Final
 import rich_click as click
 from click import get_current_context
 from rich.console import Console
+from rich.live import Live
 from rich.logging import RichHandler
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.configuration import FILE_OPTION, SECTIONS, Configuration
+from kafkalite.cli.options import require_extra
 from kafkalite.extras import Extra
 from kafkalite.log import end_repeated
 from kafkalite.system import health, log_lines
@@ -81,10 +83,10 @@ class ServiceCommand(StoreCommand):
             return super().invoke(ctx)
 
 
-def log_screen() -> Console:
-    """Return the console of the log. A live display must use it, so that log lines appear above the display."""
-    screen: Console = get_current_context().meta[_SCREEN]
-    return screen
+def live_display() -> contextlib.AbstractContextManager[Live | None]:
+    """Return a display that stays below the log's lines. It yields None without a terminal."""
+    screen = get_current_context().meta[_SCREEN]
+    return Live(console=screen, transient=True, auto_refresh=False) if screen.is_terminal else contextlib.nullcontext()
 
 
 @contextlib.contextmanager
@@ -144,8 +146,7 @@ def monitoring(
 
 def query_runner_class() -> "type[QueryRunner]":
     """Import `QueryRunner`. Raises `CommandFailedError` if the extra is missing."""
-    try:
-        from kafkalite.sql import QueryRunner  # noqa: PLC0415  (it needs the extra)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(str(error)) from error  # the message names the extra
+    require_extra("kafkalite.sql")
+    from kafkalite.sql import QueryRunner  # noqa: PLC0415  (it needs the extra)
+
     return QueryRunner

@@ -25,6 +25,7 @@ from kafkalite.cli import counts, output
 from kafkalite.cli.app import LazyGroup, examples
 from kafkalite.cli.command import ENVIRONMENT
 from kafkalite.cli.options import command_config_option, connect, json_option, settings_option
+from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.errors import StorePermissionError, UnsupportedError
 
 MAX_LATENCIES: Final = 10_000
@@ -159,13 +160,14 @@ def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Lo
     latencies = array("d")
     values = load.values()
     every = -(-load.num_records // MAX_LATENCIES)
-    with _progress_bar("sending", load.num_records) as watch, store.producer(config=settings) as producer:
+    with progress_callback("sending", "items") as watch, store.producer(config=settings) as producer:
+        watch(0, load.num_records)  # setting up the bar is not measured
         started = perf_counter()
         for number in range(load.num_records):
             delivery = producer.send(topic, values[number % len(values)])
             if number % every == 0:
                 delivery.add_done_callback(_stopwatch(latencies))
-                watch(number)
+                watch(number, load.num_records)
             load.pause(number, started)
         producer.flush()
         seconds = perf_counter() - started
@@ -200,14 +202,15 @@ def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> N
 def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Result:
     latencies = array("d")
     values = load.values()
-    with _progress_bar("appending", load.num_records) as watch:
+    with progress_callback("appending", "items") as watch:
+        watch(0, load.num_records)
         started = perf_counter()
         for first in range(0, load.num_records, batch):
             chosen = [values[n % len(values)] for n in range(first, min(first + batch, load.num_records))]
             before = perf_counter()
             topic.append_many(chosen)
             latencies.append(perf_counter() - before)
-            watch(first)
+            watch(first, load.num_records)
             load.pause(first + batch, started)
         seconds = perf_counter() - started
     return Result("append", load.num_records, load.record_size, seconds, latencies, "a commit")
@@ -233,12 +236,12 @@ def consume(*, as_json: bool, **options: Any) -> None:
 
 def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) -> None:
     values = load.values()
-    with _progress_bar("writing", load.num_records) as watch, store.producer() as producer:
+    with progress_callback("writing", "items") as watch, store.producer() as producer:
 
         def watched() -> Iterator[bytes]:
             for number in range(load.num_records):
                 if number % FILL_STEP == 0:
-                    watch(number)
+                    watch(number, load.num_records)
                 yield values[number % len(values)]
 
         producer.send_many(topic, watched())
@@ -247,7 +250,8 @@ def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) 
 def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
     latencies = array("d")
     records = size = 0
-    with _progress_bar("reading", expected) as watch:
+    with progress_callback("reading", "items") as watch:
+        watch(0, expected)
         started = before = perf_counter()
         for batch in topic.batches():
             records += len(batch)
@@ -255,7 +259,7 @@ def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
             now = perf_counter()
             latencies.append(now - before)
             before = now
-            watch(records)
+            watch(records, expected)
         seconds = perf_counter() - started
     return Result("consume", records, round(size / max(1, records)), seconds, latencies, "a batch")
 
@@ -271,20 +275,6 @@ def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite
         with connect(str(path), durability=options["durability"]) as store:
             existing = options["topic"] in store.topics()
             yield store, store.topic(options["topic"], partitions=None if existing else options["partitions"])
-
-
-@contextmanager
-def _progress_bar(what: str, total: int) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar. The block reports the total done so far."""
-    with output.progress(what, total) as advance:
-        reached = 0
-
-        def watch(done: int) -> None:
-            nonlocal reached
-            advance(done - reached)
-            reached = done
-
-        yield watch
 
 
 def _report(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:

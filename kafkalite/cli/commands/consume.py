@@ -27,6 +27,7 @@ from kafkalite.cli.options import (
     is_url,
     json_option,
     open_store,
+    partitions_option,
     start_option,
     store_or_url_argument,
     until_option,
@@ -58,15 +59,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
 @until_option
 @click.option("-F", "--follow", is_flag=True, help="Wait for new records at the end, until Ctrl-C.")
 @click.option("-n", "--count", type=click.IntRange(min=0), metavar="N", help="Stop after N records.")
-@click.option(
-    "-p",
-    "--partition",
-    "partitions",
-    type=click.IntRange(min=0),
-    multiple=True,
-    metavar="N",
-    help="Read only this partition. May be repeated.",
-)
+@partitions_option(help="Read only this partition. May be repeated.")
 @click.option(
     "-k",
     "--key",
@@ -136,10 +129,8 @@ def consume(
         else:
             scans = list(_scans(opened, topics, partitions, start, until, raw, follow=follow))
             batches = _all(scans, follow=follow)
-        decoder = None if is_raw else Decoder(opened, template)
-        _print(
-            batches, partial(_render, show, decoder, as_json=as_json), count, flush_each=follow or output.is_terminal()
-        )
+        render = partial(_render, show, None if is_raw else Decoder(opened, template), as_json=as_json)
+        _print(batches, render, count, flush_each=follow or output.is_terminal())
 
 
 def _delivering(
@@ -159,8 +150,7 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[st
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
-        **output.json_member("key", record.key),
-        **output.json_member("value", record.value),
+        **output.json_content(record.key, record.value),
     }
     if record.headers:
         members["headers"] = [{"key": name, **output.json_member("value", value)} for name, value in record.headers]
@@ -277,14 +267,13 @@ def _print(
 ) -> None:
     """Write at most `limit` records to standard output. With `flush_each`, flush after each batch."""
     stream = sys.stdout.buffer
-    write, flush = stream.write, stream.flush
     done = 0
     for batch in batches if limit != 0 else ():
         found = batch if limit is None else batch[: limit - done]
-        write(render(found, done))
+        stream.write(render(found, done))
         done += len(found)
         if flush_each:
-            flush()
+            stream.flush()
         if done == limit:
             break
-    flush()
+    stream.flush()

@@ -16,6 +16,7 @@ from kafkalite.cli.options import (
     get_topic,
     json_option,
     open_store,
+    partitions_option,
     settings_option,
     store_or_url_argument,
 )
@@ -139,10 +140,7 @@ def _print(found: kafkalite.GroupInfo) -> None:
     "-t", "--topic", "topics", multiple=True, metavar="TOPIC", shell_complete=complete_topic,
     help="Only this topic; otherwise all topics in which the group has offsets. May be repeated.",
 )  # fmt: skip
-@click.option(
-    "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
-    help="Only this partition. May be repeated.",
-)  # fmt: skip
+@partitions_option(help="Only this partition. May be repeated.")
 @click.option("--dry-run", is_flag=True, help="Print the changes without applying them.")
 @json_option
 def seek(

@@ -142,22 +142,14 @@ def _members(found: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
         members |= {"last_offset": envelope.last_offset, **envelope._asdict()}
     if records and found.length:
         members["records"] = [
-            {
-                "offset": offset,
-                "timestamp_ms": stamp,
-                **output.json_member("key", key),
-                **output.json_member("value", value),
-            }
+            {"offset": offset, "timestamp_ms": stamp} | output.json_content(key, value)
             for offset, stamp, key, value in _rows(found)
         ]
     return members
 
 
 def _rows(found: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]:
-    _, columns = batch.decode(found.batch)
-    for offset, stamp, key, value in zip(
-        columns.offsets, columns.timestamps_ms, columns.keys, columns.values, strict=True
-    ):
+    for offset, stamp, key, value, _ in zip(*batch.decode(found.batch)[1], strict=True):
         is_hidden = value is not None and found.log_id == CATALOG_LOG and is_secret(key)
         yield offset, stamp, key, b"(hidden)" if is_hidden else value
 

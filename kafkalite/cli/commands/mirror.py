@@ -1,7 +1,6 @@
 """`kafkalite mirror`: continuously copy topics and group offsets from one store to another."""
 
 import contextlib
-from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import Any, Final
 
@@ -12,7 +11,7 @@ from rich.text import Text
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.options import read_settings
-from kafkalite.cli.service import ServiceCommand, log_screen
+from kafkalite.cli.service import ServiceCommand, live_display
 from kafkalite.log import printable
 from kafkalite.mirror import Mirror, Status
 from kafkalite.system import signals
@@ -76,46 +75,28 @@ def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **o
     After an interruption, the same command resumes where it stopped.
     """  # fmt: skip
     signals.terminate_like_ctrl_c()
-    last = Status(0, 0)
-    with _shown(f"{source} to {target}") as draw:
+    with live_display() as live:
+        line = _Line(f"{source} to {target}", live)
 
-        def on_progress(status: Status) -> None:
-            nonlocal last
-            last = status
-            draw(status)
-
-        running = Mirror(source, target, topics or ("*",), progress=on_progress, **options)
+        running = Mirror(source, target, topics or ("*",), progress=line.draw, **options)
         with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):
             running.run(until="end" if once else None)
-    output.print_message(f"{output.plural(last.records, 'record')} copied to {target}")
-
-
-@contextlib.contextmanager
-def _shown(what: str) -> Iterator[Callable[[Status], None]]:
-    """On a terminal, show the records copied, the rate, and the lag."""
-    screen = log_screen()
-    if not screen.is_terminal:
-        yield lambda _: None
-        return
-    with Live(console=screen, transient=True, auto_refresh=False) as live:
-        yield _Line(what, live).draw
+    output.print_message(f"{output.plural(line.records, 'record')} copied to {target}")
 
 
 class _Line:
-    """The status line on a terminal, redrawn twice a second."""
+    """Keeps the number of copied records, and on a terminal draws it with the rate and the lag."""
 
-    def __init__(self, what: str, live: Live) -> None:
-        self._what = what
-        self._live = live
+    def __init__(self, what: str, live: Live | None) -> None:
+        self._what, self._live = what, live
         self._at = monotonic()
-        self._records = 0
+        self.records = self._drawn = 0
 
     def draw(self, status: Status) -> None:
-        """Show a status, if the last one is old enough."""
-        passed = monotonic() - self._at
-        if passed < DRAW_SECONDS:
+        self.records, passed = status.records, monotonic() - self._at
+        if self._live is None or passed < DRAW_SECONDS:
             return
-        rate = output.count(round((status.records - self._records) / passed))
+        rate = output.count(round((status.records - self._drawn) / passed))
         text = f"{self._what}: {output.plural(status.records, 'record')}, {rate}/s, lag {output.count(status.lag)}"
         self._live.update(Text(printable(text), style="bold"), refresh=True)
-        self._at, self._records = monotonic(), status.records
+        self._at, self._drawn = monotonic(), status.records

@@ -108,7 +108,7 @@ def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
         return
     found = list(rows)
     if found:
-        cells = [["-" if value is None else value for value in row.values()] for row in found]
+        cells = [list(row.values()) for row in found]
         output.print_table([name.upper() for name in found[0]], cells, right=["PARTITION", "OFFSET"])
     output.print_message(f"would resend {output.plural(len(found), 'dead letter')}")
 

@@ -8,8 +8,7 @@ import rich_click as click
 
 from kafkalite.cli import position
 from kafkalite.cli.app import examples
-from kafkalite.cli.backup_options import require_extra
-from kafkalite.cli.options import json_option
+from kafkalite.cli.options import json_option, require_extra
 from kafkalite.cli.output import print_fields, print_json
 from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.cli.service import showing_log
@@ -53,7 +52,7 @@ def restore(
     offsets of that moment. A TARGET without a suffix, or with a trailing separator, is a directory. An interrupted
     restore leaves TARGET-unfinished, never a partial TARGET.
     """
-    require_extra()
+    require_extra("kafkalite.backup")
     from kafkalite import backup  # noqa: PLC0415  (it needs the extra)
 
     with (

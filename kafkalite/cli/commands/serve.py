@@ -7,21 +7,19 @@ from time import monotonic, sleep
 from typing import TYPE_CHECKING, Final, TypedDict
 
 import rich_click as click
-from rich.console import Console
-from rich.live import Live
 from rich.text import Text
 
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.connect import MEMORY
 from kafkalite.cli import output
-from kafkalite.cli.app import CommandFailedError, examples
+from kafkalite.cli.app import examples
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
-from kafkalite.cli.options import command_config_option, connect, is_url, settings_option, store_argument
+from kafkalite.cli.options import command_config_option, connect, is_url, require_extra, settings_option, store_argument
 from kafkalite.cli.service import (
     ServiceCommand,
     http_port_option,
-    log_screen,
+    live_display,
     monitoring,
     query_runner_class,
     super_users_of,
@@ -148,7 +146,7 @@ def serve(
                 check = "records are checked in C" if accelerator.is_enabled else PYTHON_CHECK
                 output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
             output.print_json(ready | {"metrics": metrics_url})
-            _watch(server, log_screen())
+            _watch(server)
         except KeyboardInterrupt:
             output.print_message("stopping")
     if backup is not None and not uploader.close():
@@ -159,19 +157,17 @@ def start_registry(
     store: kafkalite.Store, host: str, port: int, access: SecurityOptions, settings: Mapping[str, str]
 ) -> "Registry":
     """Start a schema registry with the server's `super.users`."""
-    try:
-        from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
-    except ModuleNotFoundError as error:
-        raise CommandFailedError(str(error)) from error  # the message names the extra
+    require_extra("kafkalite.registry")
+    from kafkalite.registry import Registry  # noqa: PLC0415  (it needs the extra)
+
     return Registry(store, host, port, **access, super_users=super_users_of(settings))
 
 
-def _watch(server: kafkalite.Server | None, screen: Console) -> None:
+def _watch(server: kafkalite.Server | None) -> None:
     """Show the server's activity until interrupted."""
-    if server is None or not screen.is_terminal:
-        while True:
+    with live_display() as live:
+        while server is None or live is None:
             sleep(signals.WAIT_SECONDS)
-    with Live(console=screen, transient=True, auto_refresh=False) as live:
         at, answered = monotonic(), server.request_count
         while True:
             sleep(REFRESH_SECONDS)

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
+from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -17,6 +18,7 @@ from kafkalite.cli.options import (
     get_topic,
     json_option,
     open_store,
+    partitions_option,
     settings_option,
     store_argument,
     store_or_url_argument,
@@ -120,22 +122,13 @@ def describe(store: str, names: Sequence[str], *, shows_all: bool, as_json: bool
 
     --json always has all settings.
     """
-    failed = 0
     with open_store(store) as opened:
-        for name in dict.fromkeys(names or opened.topics()):
-            try:
-                found = get_topic(opened, name)
-            except CommandFailedError as error:
-                show_error(error)
-                failed += 1
-                continue
+        for name, found in successes(names or opened.topics(), partial(get_topic, opened)):
             partitions = counts.partitions_of(opened, [name])
             if as_json:
                 output.print_json(_described(found, partitions))
             else:
                 _print_topic(found, partitions, shows_all=shows_all)
-    if failed:
-        fail()
 
 
 def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> dict[str, Any]:
@@ -186,9 +179,7 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
             for one in islice(found.scheduled(), limit):
                 times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
                 headers = [{"key": header} | output.json_member("value", value) for header, value in one.headers]
-                content = (
-                    output.json_member("key", one.key) | output.json_member("value", one.value) | {"headers": headers}
-                )
+                content = output.json_content(one.key, one.value) | {"headers": headers}
                 output.print_json(
                     {"topic": name, "partition": one.partition} | times | content | {"schedule_id": one.schedule_id}
                 )
@@ -300,10 +291,7 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
     "--before", "position", type=PositionType(), required=True, metavar="WHERE",
     help="The first record to keep: earliest, latest, an offset, -N (the last N), a time such as @-7d.",
 )  # fmt: skip
-@click.option(
-    "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N",
-    help="Only this partition. May be repeated.",
-)  # fmt: skip
+@partitions_option(help="Only this partition. May be repeated.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def trim(

@@ -9,8 +9,7 @@ them. On a terminal, a table shows the workers and the lag.
 import importlib
 import logging
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -20,7 +19,6 @@ from uuid import UUID
 
 import rich_click as click
 from rich.console import Group
-from rich.live import Live
 from rich.text import Text
 
 import kafkalite
@@ -28,7 +26,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.commands.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
-from kafkalite.cli.service import ServiceCommand, log_screen
+from kafkalite.cli.service import ServiceCommand, live_display
 from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
@@ -180,7 +178,9 @@ def work(
         raise click.UsageError("--priority applies only to a job queue: add --share")
     limits = _share_settings(settings) if is_share_group else {}
     started = monotonic()
-    with open_store(store, write=True) as opened, _shown(opened, group) as watch:
+    with open_store(store, write=True) as opened, live_display() as live:
+        view = _View(opened, group)
+        watch = None if live is None else lambda status: live.update(view.drawn(status), refresh=True)
         if dead_letter is not None and dead_letter not in opened.topics():
             raise CommandFailedError(
                 f"there is no topic {dead_letter!r} for dead letters: create it with `kafkalite topic create "
@@ -246,18 +246,6 @@ def _summary(status: PoolStatus, seconds: float) -> str:
     text = f"{output.plural(status.handled, 'record')} handled in {output.format_duration(seconds)}"
     text += f", {output.plural(status.letters, 'dead letter')}" if status.letters else ""
     return text + (f", {output.plural(status.restarts, 'worker')} restarted" if status.restarts else "")
-
-
-@contextmanager
-def _shown(opened: kafkalite.Store, group: str) -> Iterator[Callable[[PoolStatus], object] | None]:
-    """On a terminal, show a table of the workers; the block's callable redraws it."""
-    screen = log_screen()
-    if not screen.is_terminal:
-        yield None
-        return
-    with Live(console=screen, transient=True, auto_refresh=False) as live:
-        view = _View(opened, group)
-        yield lambda status: live.update(view.drawn(status), refresh=True)
 
 
 class _View:
