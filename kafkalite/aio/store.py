@@ -467,11 +467,7 @@ class Store:
         """
         self._context.check_open()
         self._sync._handle.check_writable()
-        given = (
-            [topics]
-            if isinstance(topics, str | re.Pattern | Topic) or not isinstance(topics, Iterable)
-            else list(topics)
-        )
+        given = [topics] if isinstance(topics, str) or not isinstance(topics, Iterable) else topics
         wanted = subscription(
             [one._sync if isinstance(one, Topic) else one for one in given], resolve_key(key), resolve(value)
         )

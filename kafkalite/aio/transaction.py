@@ -205,11 +205,9 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        handle = handle_of(topic)
-        self._check_open()
         return await self._add(
             self._sync.send,
-            handle,
+            topic,
             value,
             key=key,
             partition=partition,
@@ -304,11 +302,9 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        handle = handle_of(topic)
-        self._check_open()
         return await self._add(
             self._sync.send_many,
-            handle,
+            topic,
             values,
             keys=keys,
             partition=partition,
@@ -337,9 +333,7 @@ class Transaction:
             UnknownTopicError: The topic does not exist.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        handle = handle_of(topic)
-        self._check_open()
-        await self._add(self._sync.cancel, handle, schedule_id, missing_ok=missing_ok)
+        await self._add(self._sync.cancel, topic, schedule_id, missing_ok=missing_ok)
 
     async def has_outdated_reads(self) -> bool:
         """Look up the keys that `get` has read again, and return whether the commit would have a conflict on one.
@@ -371,15 +365,17 @@ class Transaction:
         self._check_open()
         return await self._steps.do(partial(self._sync.apply, function))
 
-    async def _add(self, add: Callable[..., T], *given: Any, **more: Any) -> T:
+    async def _add(self, add: Callable[..., T], topic: Any, *given: Any, **more: Any) -> T:
         """Add records to the synchronous transaction, which takes no lock."""
+        handle = handle_of(topic)
+        self._check_open()
         # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
         if self._context.is_remote or not self._steps.is_idle:
-            return await self._steps.do(partial(add, *given, **more))
+            return await self._steps.do(partial(add, handle, *given, **more))
         if not self._context.can_read_now():
             await self._context.wait_until_readable()
             self._check_open()
-        return add(*given, **more)
+        return add(handle, *given, **more)
 
     def _check_open(self) -> None:
         """Raise `TransactionStateError` unless the transaction is open. Takes no lock: a thread holds it while it ends

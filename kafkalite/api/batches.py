@@ -14,7 +14,6 @@ from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 from kafkalite.api.handle import Owner
 from kafkalite.backend import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.records.native import Columns
 from kafkalite.model import Record
 from kafkalite.system import lifecycle
 
@@ -129,12 +128,11 @@ class PerRecordDecoder(Iterator[Record[Any, Any]]):
     """Deserializes a batch record by record, so that only the invalid records raise an error."""
 
     def __init__(self, fetched: Fetched) -> None:
-        self._source, self._partition, self._columns = fetched.source, fetched.partition, fetched.columns
-        self._places = iter(range(len(fetched.columns.values)))
+        self._source = fetched.source
+        self._raw: Iterator[Record[Any, Any]] = iter(RecordBatch(fetched, fetched.columns.keys, fetched.columns.values))
 
     def __next__(self) -> Record[Any, Any]:
-        source = self._source
-        return deserialized(source, _raw(source.topic.name, self._partition, self._columns, next(self._places)))
+        return deserialized(self._source, next(self._raw))
 
 
 def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
@@ -145,18 +143,6 @@ def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
     except DeserializationError as error:
         raise DeserializationError(f"topic {topic!r}, partition {partition}, offset {offset}: {error}", raw) from error
     return tuple.__new__(Record, (topic, partition, offset, timestamp_ms, key, value, headers))
-
-
-def _raw(topic: str, partition: int, columns: Columns, number: int) -> Record[Any, Any]:
-    return Record(
-        topic,
-        partition,
-        columns.offsets[number],
-        columns.timestamps_ms[number],
-        columns.keys[number],
-        columns.values[number],
-        columns.headers[number],
-    )
 
 
 class SplittingReader:

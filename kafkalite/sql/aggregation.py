@@ -211,13 +211,10 @@ class Aggregation:
             group_id = self.id_of(texts)
             if group_id not in groups:
                 saved = state.get(group_id)
-                groups[group_id] = (
-                    AggregateGroup(saved[0], saved[1], list(saved[2]))
-                    if saved
-                    else AggregateGroup(key, False, list(texts))
-                )
                 if not saved:
+                    groups[group_id] = AggregateGroup(key, False, list(texts))
                     continue
+                groups[group_id] = AggregateGroup(saved[0], saved[1], list(saved[2]))
             totals = groups[group_id].texts
             for index in sums:
                 if texts[index] is not None:

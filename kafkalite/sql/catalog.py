@@ -118,6 +118,13 @@ def key_of(name: str) -> bytes:
     return QUERY + name.lower().encode()
 
 
+def existing(store: Store, name: str) -> RawTopic | None:
+    """Return a topic, or None if it does not exist."""
+    with suppress(UnknownTopicError):
+        return store.topic(name, create=False)
+    return None
+
+
 def open_or_create(store: Store, name: str, **settings: Any) -> RawTopic:
     """Open a topic, and create it with these settings if it is missing."""
     with suppress(UnknownTopicError):
@@ -134,9 +141,7 @@ def catalog_topic(store: Store) -> RawTopic:
 
 def read_latest(store: Store, name: str) -> dict[bytes, bytes]:
     """Return the last value of each key of a topic, including all transactions that have ended by now."""
-    try:
-        topic = store.topic(name, create=False)
-    except UnknownTopicError:
+    if (topic := existing(store, name)) is None:
         return {}
     ends, deadline = topic.end_offsets(isolation_level="read_uncommitted"), time.monotonic() + OPEN_TRANSACTION_SECONDS
     while any(end < ends.get(partition, 0) for partition, end in topic.end_offsets().items()):

@@ -62,12 +62,10 @@ def show_queries(store: Store) -> list[dict[str, Any]]:
 
 def lag_of(store: Store, definition: Definition) -> int | None:
     """Return the number of offsets that a query has yet to read, or None if its source was deleted."""
-    try:
-        ranges = offset_ranges(store.topic(definition.sources[0], create=False))
-    except UnknownTopicError:
+    if (source := catalog.existing(store, definition.sources[0])) is None:
         return None
     lags = {one.partition: one.lag or 0 for one in committed_offsets(store, definition)}
-    return sum(lags.get(partition, len(offsets)) for partition, offsets in ranges.items())
+    return sum(lags.get(partition, len(offsets)) for partition, offsets in offset_ranges(source).items())
 
 
 # CREATE … AS and INSERT INTO
@@ -118,7 +116,7 @@ class Creation:
                 "the query has no groups and reads a stream, so its result is a stream: use CREATE STREAM. For the "
                 "latest row of each key, create a compacted topic and INSERT INTO it"
             )
-        target = _existing(self._store, self._target)
+        target = catalog.existing(self._store, self._target)
         policy = (self._settings if target is None else target.settings).get("cleanup_policy")
         is_compacted = None if policy is None else "compact" in policy
         if is_compacted is False and (plan.is_updating or kind == "TABLE"):
@@ -216,7 +214,7 @@ class Creation:
 
     def _is_reusing_table(self, current: Catalog) -> bool:
         """Return whether the target has rows of a dropped query. Raise if it has other records."""
-        target, kind = _existing(self._store, self._target), self._statement.kind
+        target, kind = catalog.existing(self._store, self._target), self._statement.kind
         if kind == "INSERT" or target is None or not any(offset_ranges(target).values()):
             return False
         entry = current.columns(target)
@@ -316,13 +314,6 @@ def _topic_name(store: Store, name: str) -> str:
     return next(iter(referenced_topics(store, [name])), name)
 
 
-def _existing(store: Store, name: str) -> RawTopic | None:
-    try:
-        return store.topic(name, create=False)
-    except UnknownTopicError:
-        return None
-
-
 def _despite_runners(change: Callable[[], T]) -> T:
     """Repeat a change whose claim was taken over, as by a runner that starts or retries the query."""
     for _ in range(MAX_CLAIMS - 1):
@@ -386,7 +377,7 @@ def drop(store: Store, statement: Drop) -> str:
     """Remove a query or, for a topic, its declared columns and the queries that write to it. Return a message."""
     store.producer().close()  # raises if the store is read-only
     current, name = Catalog(store), statement.name.lower()
-    topic = None if statement.kind == "QUERY" else _existing(store, _topic_name(store, statement.name))
+    topic = None if statement.kind == "QUERY" else catalog.existing(store, _topic_name(store, statement.name))
     dropped = [
         one
         for key, one in current.queries.items()

@@ -102,13 +102,9 @@ def as_literals(parameters: Parameters) -> dict[str, str]:
 
     def literal(value: object) -> str:
         ((text, kind),) = database.execute("SELECT $1::VARCHAR, typeof($2)", [value, value]).fetchall()
-        return (
-            "NULL"
-            if text is None
-            else string_literal(text)
-            if kind == "VARCHAR"
-            else f"({string_literal(text)})::{kind}"
-        )
+        if text is None:
+            return "NULL"
+        return string_literal(text) if kind == "VARCHAR" else f"({string_literal(text)})::{kind}"
 
     with connect() as database:
         return Interruptible(database)(lambda: {str(name).lower(): literal(value) for name, value in by_name.items()})

@@ -146,14 +146,11 @@ class KafkaTopics:
             self._cluster.request_once(f"altering topic {topic.name!r}", "incremental_alter_configs", [resource])
         wanted, settings = partitions or 0, config.normalized(settings)
 
-        def check_altered() -> None:
+        def is_altered() -> bool:
             now = self.current(topic)
-            if now.partition_count < wanted or any(now.settings[name] != value for name, value in settings.items()):
-                raise KafkaTimeoutError(
-                    f"{self._cluster.name}: topic {topic.name!r} does not show its new settings yet"
-                )
+            return now.partition_count >= wanted and all(now.settings[name] == one for name, one in settings.items())
 
-        self._cluster.until(check_altered, KafkaTimeoutError)
+        self._cluster.await_change(is_altered, f"the settings of topic {topic.name!r}")
 
     def delete(self, name: str) -> None:
         """Delete a topic; raises `UnknownTopicError`."""
@@ -204,7 +201,7 @@ class KafkaTopics:
         self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
     ) -> dict[int, tuple[int, int]]:
         ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
-        starts = self._offsets(topic, partitions, OffsetSpec.earliest(), IsolationLevel.READ_COMMITTED)
+        starts = self._offsets(topic, partitions, OffsetSpec.earliest())
         return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
@@ -215,10 +212,8 @@ class KafkaTopics:
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
-        ends = self._offsets(topic, partitions, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
-        found = self._offsets(
-            topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)), IsolationLevel.READ_COMMITTED
-        )
+        ends = self._offsets(topic, partitions, OffsetSpec.latest())
+        found = self._offsets(topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)))
         return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
 
