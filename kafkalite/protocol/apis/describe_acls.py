@@ -42,7 +42,7 @@ class DescribeAclsResponse(Struct):
     throttle_time_ms: Int32 = 0
     error_code: Int16
     error_message: String | None = None
-    resources: Sequence[DescribeAclsResource] = ()
+    resources: Sequence[DescribeAclsResource]
 
 
 DESCRIBE_ACLS = Api(29, DescribeAclsRequest, DescribeAclsResponse, first=1, last=3, flexible=2)

@@ -48,7 +48,7 @@ class DescribeClientQuotasResponse(Struct):
     throttle_time_ms: Int32 = 0
     error_code: Int16
     error_message: String | None = None
-    entries: Sequence[EntryData] | None = None
+    entries: Sequence[EntryData] | None
 
 
 DESCRIBE_CLIENT_QUOTAS = Api(48, DescribeClientQuotasRequest, DescribeClientQuotasResponse, first=0, last=1, flexible=1)

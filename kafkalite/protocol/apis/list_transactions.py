@@ -28,8 +28,8 @@ class ListTransactionsResponse(Struct):
 
     throttle_time_ms: Int32 = 0
     error_code: Int16
-    unknown_state_filters: Sequence[String] = ()
-    transaction_states: Sequence[TransactionState] = ()
+    unknown_state_filters: Sequence[String]
+    transaction_states: Sequence[TransactionState]
 
 
 LIST_TRANSACTIONS = Api(66, ListTransactionsRequest, ListTransactionsResponse, first=0, last=2, flexible=0)

@@ -32,7 +32,7 @@ class OffsetDeleteResponse(Struct):
 
     error_code: Int16
     throttle_time_ms: Int32 = 0
-    topics: Sequence[TopicErrorCodes] = ()
+    topics: Sequence[TopicErrorCodes]
 
 
 OFFSET_DELETE = Api(47, OffsetDeleteRequest, OffsetDeleteResponse, first=0, last=0, flexible=NEVER)

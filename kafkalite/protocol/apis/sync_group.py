@@ -32,7 +32,7 @@ class SyncGroupResponse(Struct):
     error_code: Int16
     protocol_type: String | None = field("5+", default=None)
     protocol_name: String | None = field("5+", default=None)
-    assignment: Bytes = b""
+    assignment: Bytes
 
 
 SYNC_GROUP = Api(14, SyncGroupRequest, SyncGroupResponse, first=0, last=5, flexible=4)

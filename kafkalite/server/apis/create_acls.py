@@ -26,7 +26,7 @@ from kafkalite.system.loop.threads import MAINTENANCE
 
 @Endpoint(CREATE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
 def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
-    """Create the ACLs, with a result for each ACL."""
+    """Add all valid ACLs in one commit, with a result for each ACL."""
     outcomes = [_acl(wanted, call) for wanted in request.creations]
     acls = [one for one in outcomes if isinstance(one, Acl)]
     try:

@@ -5,7 +5,7 @@ from itertools import groupby
 from typing import Final, TypeVar
 
 from kafkalite.common.acls import has_name
-from kafkalite.errors import InvalidRequestError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.protocol.apis.describe_acls import (
     DESCRIBE_ACLS,
@@ -33,11 +33,14 @@ MATCH: Final = 2
 """The filter pattern type that selects all ACLs that apply to the named resource, whatever their pattern."""
 
 
-@Endpoint(DESCRIBE_ACLS, {"CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS, on_error=code_of)
+@Endpoint(DESCRIBE_ACLS, {"CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
 def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsResponse:
     """Return the ACLs, grouped by resource."""
-    call.check("CLUSTER")
-    acls = list(filter(acl_filter(request), acls_of(call.broker.engine)))
+    try:
+        call.check("CLUSTER")
+        acls = list(filter(acl_filter(request), acls_of(call.broker.engine)))
+    except KafkaliteError as error:
+        return DescribeAclsResponse(error_code=code_of(error), error_message=str(error), resources=())
     resources = [
         DescribeAclsResource(
             resource_type=RESOURCE_TYPES[kind],

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.errors import InvalidRequestError
+from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.protocol.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
@@ -27,12 +27,15 @@ ANY: Final = 2
 ENTITY_TYPES: Final = ("user", "client-id", "ip")
 
 
-@Endpoint(DESCRIBE_CLIENT_QUOTAS, {"CLUSTER": "DESCRIBE_CONFIGS"}, SCANS, max_items=MAX_FILTERS, on_error=code_of)
+@Endpoint(DESCRIBE_CLIENT_QUOTAS, {"CLUSTER": "DESCRIBE_CONFIGS"}, SCANS, max_items=MAX_FILTERS)
 def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> DescribeClientQuotasResponse:
     """Return each entity that matches every component of the filter."""
-    call.check("CLUSTER")
-    _validate(request.components)
-    quotas = quotas_of(call.broker.engine)
+    try:
+        call.check("CLUSTER")
+        _validate(request.components)
+        quotas = quotas_of(call.broker.engine)
+    except KafkaliteError as error:
+        return DescribeClientQuotasResponse(error_code=code_of(error), error_message=str(error), entries=None)
     entries = [
         EntryData(
             entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in entity],

@@ -1,5 +1,6 @@
 """ListTransactions, versions 0 to 2: the transactional ids of the store, including those of embedded producers."""
 
+from kafkalite.errors import KafkaliteError
 from kafkalite.local.transactions.state_machine import TransactionalId, TransactionalIdState
 from kafkalite.local.transactions.transaction_log import open_transactions, transactional_ids
 from kafkalite.protocol.apis.list_transactions import (
@@ -20,12 +21,16 @@ TRANSIENT_STATES = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"
 """Kafka's further states. No transaction is ever in one of them here."""
 
 
-@Endpoint(LIST_TRANSACTIONS, {"TRANSACTIONAL_ID": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS, on_error=code_of)
-def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
+@Endpoint(LIST_TRANSACTIONS, {"TRANSACTIONAL_ID": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
+async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
     """List the ids that match all filters of the request."""
+    try:
+        found = await call.run(_listed, request, call)
+    except KafkaliteError as error:
+        return ListTransactionsResponse(error_code=code_of(error), unknown_state_filters=(), transaction_states=())
     states = [
         TransactionState(transactional_id=one.name, producer_id=one.producer_id, transaction_state=one.state.kafka_name)
-        for one in _listed(request, call)
+        for one in found
     ]
     known = {state.kafka_name for state in TransactionalIdState} | TRANSIENT_STATES
     unknown = [name for name in request.state_filters if name not in known]

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from kafkalite.common.offsets import group_not_found
-from kafkalite.errors import GroupNotEmptyError
+from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.codec.consumer_protocol import SubscribedTopics
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.groups.admin import delete_unsubscribed_offsets
@@ -28,12 +28,15 @@ from kafkalite.server.groups.coordinator import GroupsByProtocol
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
-@Endpoint(OFFSET_DELETE, {"GROUP": "DELETE", "TOPIC": "READ"}, MAINTENANCE, on_error=coordinator_code_of)
+@Endpoint(OFFSET_DELETE, {"GROUP": "DELETE", "TOPIC": "READ"}, MAINTENANCE)
 async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDeleteResponse:
     """Delete all of them in one commit."""
-    codes = await call.run(_checked, request, call)
-    wanted = [topic_partition for topic_partition, code in codes.items() if not code]
-    subscribed = await call.broker.coordinator.run(partial(_delete, request.group_id, wanted, call))
+    try:
+        codes = await call.run(_checked, request, call)
+        wanted = [topic_partition for topic_partition, code in codes.items() if not code]
+        subscribed = await call.broker.coordinator.run(partial(_delete, request.group_id, wanted, call))
+    except KafkaliteError as error:
+        return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
     codes |= {one: ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC for one in wanted if one.topic in subscribed}
     return OffsetDeleteResponse(error_code=0, topics=[topic_error_codes(topic, codes) for topic in request.topics])
 

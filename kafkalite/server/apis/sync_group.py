@@ -2,6 +2,7 @@
 
 from collections.abc import Hashable
 
+from kafkalite.errors import KafkaliteError
 from kafkalite.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupResponse
 from kafkalite.protocol.error_codes import ErrorCode
 from kafkalite.server.call import Call
@@ -14,7 +15,7 @@ from kafkalite.system.loop.threads import READS
 FIRST_WITH_PROTOCOL = 5
 
 
-@Endpoint(SYNC_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_ENTRIES, on_error=code_of)
+@Endpoint(SYNC_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_ENTRIES)
 async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse:
     """Only the leader's request has assignments."""
     assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
@@ -27,7 +28,10 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
             request.protocol_type, request.protocol_name,
         )  # fmt: skip
 
-    synced: SyncResult = await call.send_to_group(request.group_id, event)
+    try:
+        synced: SyncResult = await call.send_to_group(request.group_id, event)
+    except KafkaliteError as error:
+        return SyncGroupResponse(error_code=code_of(error), assignment=b"")
     return SyncGroupResponse(
         error_code=synced.code,
         protocol_type=synced.protocol_type,
