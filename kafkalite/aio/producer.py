@@ -12,13 +12,14 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Self, TypeVar, overload
+from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
+from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.common import calls
@@ -200,29 +201,11 @@ class Producer:
 
     @overload
     async def send(
-        self,
-        topic: Topic[K, V],
-        value: V,
-        *,
-        key: K | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[SendOptions]
     ) -> RecordMetadata: ...
     @overload
     async def send(
-        self,
-        topic: str,
-        value: Raw,
-        *,
-        key: bytes | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[SendOptions]
     ) -> RecordMetadata: ...
     async def send(
         self,
@@ -345,11 +328,7 @@ class Producer:
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        **options: Unpack[SendManyOptions],
     ) -> OffsetRanges: ...
     @overload
     async def send_many(
@@ -358,11 +337,7 @@ class Producer:
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        **options: Unpack[SendManyOptions],
     ) -> OffsetRanges: ...
     async def send_many(
         self,

@@ -29,8 +29,9 @@ from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.options import GroupOptions, TopicOptions
 from kafkalite.backend import Commit, Writer
-from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, TopicSettings
+from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.model import CompactReport, Position, Progress, Raw, Record, Until
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+_GroupOptions = GroupOptions["ConsumerGroup[Any, Any]"]
 T = TypeVar("T")
 
 
@@ -108,77 +110,22 @@ class Store:
 
     # Unions need overloads of their own: mypy recognizes a TypeForm only if it is a parameter's whole type.
     @overload
-    async def topic(
-        self,
-        name: str,
-        *,
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[bytes, Raw]: ...
+    async def topic(self, name: str, **options: Unpack[TopicOptions]) -> Topic[bytes, Raw]: ...
     @overload
     async def topic(
-        self,
-        name: str,
-        *,
-        value: type[V] | Serde[V],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
+        self, name: str, *, value: type[V] | Serde[V], **options: Unpack[TopicOptions]
     ) -> Topic[bytes, V]: ...
     @overload
-    async def topic(
-        self,
-        name: str,
-        *,
-        value: "TypeForm[V]",
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[bytes, V]: ...
+    async def topic(self, name: str, *, value: "TypeForm[V]", **options: Unpack[TopicOptions]) -> Topic[bytes, V]: ...
+    @overload
+    async def topic(self, name: str, *, key: type[K] | Serde[K], **options: Unpack[TopicOptions]) -> Topic[K, Raw]: ...
     @overload
     async def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[K, Raw]: ...
-    @overload
-    async def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
+        self, name: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V], **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
     @overload
     async def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        value: "TypeForm[V]",
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
+        self, name: str, *, key: type[K] | Serde[K], value: "TypeForm[V]", **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
     async def topic(
         self,
@@ -365,27 +312,14 @@ class Store:
 
     @overload
     def consumer_group(
-        self,
-        group_id: str,
-        topics: Topic[K, V] | Sequence[Topic[K, V]],
-        *,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        self, group_id: str, topics: Topic[K, V] | Sequence[Topic[K, V]], **options: Unpack[_GroupOptions]
     ) -> ConsumerGroup[K, V]: ...
     @overload
     def consumer_group(
         self,
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
-        *,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> ConsumerGroup[bytes, Raw]: ...
     @overload
     def consumer_group(
@@ -395,11 +329,7 @@ class Store:
         *,
         key: type[K] | Serde[K],
         value: type[V] | Serde[V],
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> ConsumerGroup[K, V]: ...
     @overload
     def consumer_group(
@@ -409,23 +339,11 @@ class Store:
         *,
         key: type[K] | Serde[K],
         value: "TypeForm[V]",
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> ConsumerGroup[K, V]: ...
     @overload
     def consumer_group(
-        self,
-        group_id: str,
-        topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]],
-        *,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        self, group_id: str, topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]], **options: Unpack[_GroupOptions]
     ) -> ConsumerGroup[Any, Any]: ...
     def consumer_group(
         self,

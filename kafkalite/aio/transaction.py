@@ -9,13 +9,14 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, TypeVar, Unpack, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.steps import Steps
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
+from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
@@ -129,33 +130,11 @@ class Transaction:
 
     @overload
     async def send(
-        self,
-        topic: Topic[K, V],
-        value: V,
-        *,
-        key: K | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
     @overload
     async def send(
-        self,
-        topic: str,
-        value: Raw,
-        *,
-        key: bytes | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
     async def send(
         self,
@@ -226,14 +205,7 @@ class Transaction:
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-        validate: bool = True,
+        **options: Unpack[TxSendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     @overload
     async def send_many(
@@ -242,14 +214,7 @@ class Transaction:
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-        validate: bool = True,
+        **options: Unpack[TxSendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     async def send_many(
         self,

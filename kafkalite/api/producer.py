@@ -16,9 +16,10 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.handle import Handle
+from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS, CommitQueue
 from kafkalite.api.writing.delays import due_time
@@ -208,29 +209,11 @@ class Producer:
 
     @overload
     def send(
-        self,
-        topic: Topic[K, V],
-        value: V,
-        *,
-        key: K | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[SendOptions]
     ) -> Delivery[RecordMetadata]: ...
     @overload
     def send(
-        self,
-        topic: str,
-        value: Raw,
-        *,
-        key: bytes | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[SendOptions]
     ) -> Delivery[RecordMetadata]: ...
     def send(  # noqa: PLR0915  (the hot path is inlined)
         self,
@@ -442,11 +425,7 @@ class Producer:
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        **options: Unpack[SendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     @overload
     def send_many(
@@ -455,11 +434,7 @@ class Producer:
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        **options: Unpack[SendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     def send_many(
         self,

@@ -17,12 +17,13 @@ from kafkalite import config as config_table
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
 from kafkalite.api.handle import Handle
+from kafkalite.api.options import GroupOptions, TopicOptions
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.backend import Backend, Reader, RemoteAccess
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
-from kafkalite.config import ConfigMapping, GroupSettings, ProducerSettings, StoreSettings, TopicSettings
+from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.local.files import local_engine
@@ -46,6 +47,7 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
 
 K = TypeVar("K")
 V = TypeVar("V")
+_GroupOptions = GroupOptions["ConsumerGroup[Any, Any]"]
 
 
 def given_store_settings(
@@ -110,77 +112,20 @@ class Store:
 
     # Unions need overloads of their own: mypy recognizes a TypeForm only if it is a parameter's whole type.
     @overload
-    def topic(
-        self,
-        name: str,
-        *,
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[bytes, Raw]: ...
+    def topic(self, name: str, **options: Unpack[TopicOptions]) -> Topic[bytes, Raw]: ...
+    @overload
+    def topic(self, name: str, *, value: type[V] | Serde[V], **options: Unpack[TopicOptions]) -> Topic[bytes, V]: ...
+    @overload
+    def topic(self, name: str, *, value: "TypeForm[V]", **options: Unpack[TopicOptions]) -> Topic[bytes, V]: ...
+    @overload
+    def topic(self, name: str, *, key: type[K] | Serde[K], **options: Unpack[TopicOptions]) -> Topic[K, Raw]: ...
     @overload
     def topic(
-        self,
-        name: str,
-        *,
-        value: type[V] | Serde[V],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[bytes, V]: ...
-    @overload
-    def topic(
-        self,
-        name: str,
-        *,
-        value: "TypeForm[V]",
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[bytes, V]: ...
-    @overload
-    def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
-    ) -> Topic[K, Raw]: ...
-    @overload
-    def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        value: type[V] | Serde[V],
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
+        self, name: str, *, key: type[K] | Serde[K], value: type[V] | Serde[V], **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
     @overload
     def topic(
-        self,
-        name: str,
-        *,
-        key: type[K] | Serde[K],
-        value: "TypeForm[V]",
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[TopicSettings],
+        self, name: str, *, key: type[K] | Serde[K], value: "TypeForm[V]", **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
     def topic(
         self,
@@ -403,27 +348,14 @@ class Store:
 
     @overload
     def consumer_group(
-        self,
-        group_id: str,
-        topics: Topic[K, V] | Sequence[Topic[K, V]],
-        *,
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        self, group_id: str, topics: Topic[K, V] | Sequence[Topic[K, V]], **options: Unpack[_GroupOptions]
     ) -> "ConsumerGroup[K, V]": ...
     @overload
     def consumer_group(
         self,
         group_id: str,
         topics: str | re.Pattern[str] | Sequence[str | re.Pattern[str]],
-        *,
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> "ConsumerGroup[bytes, Raw]": ...
     @overload
     def consumer_group(
@@ -433,11 +365,7 @@ class Store:
         *,
         key: type[K] | Serde[K],
         value: type[V] | Serde[V],
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> "ConsumerGroup[K, V]": ...
     @overload
     def consumer_group(
@@ -447,23 +375,11 @@ class Store:
         *,
         key: type[K] | Serde[K],
         value: "TypeForm[V]",
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        **options: Unpack[_GroupOptions],
     ) -> "ConsumerGroup[K, V]": ...
     @overload
     def consumer_group(
-        self,
-        group_id: str,
-        topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]],
-        *,
-        on_assigned: "Callback | None" = None,
-        on_revoked: "Callback | None" = None,
-        on_lost: "Callback | None" = None,
-        config: ConfigMapping | None = None,
-        **settings: Unpack[GroupSettings],
+        self, group_id: str, topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]], **options: Unpack[_GroupOptions]
     ) -> "ConsumerGroup[Any, Any]": ...
     def consumer_group(
         self,

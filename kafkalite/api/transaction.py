@@ -19,10 +19,11 @@ from datetime import datetime, timedelta
 from enum import Enum
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
+from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
@@ -386,33 +387,11 @@ class Transaction:
 
     @overload
     def send(
-        self,
-        topic: Topic[K, V],
-        value: V,
-        *,
-        key: K | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
     @overload
     def send(
-        self,
-        topic: str,
-        value: Raw,
-        *,
-        key: bytes | None = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
+        self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
     def send(
         self,
@@ -501,14 +480,7 @@ class Transaction:
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-        validate: bool = True,
+        **options: Unpack[TxSendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     @overload
     def send_many(
@@ -517,14 +489,7 @@ class Transaction:
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-        validate: bool = True,
+        **options: Unpack[TxSendManyOptions],
     ) -> Delivery[OffsetRanges]: ...
     def send_many(
         self,

@@ -659,7 +659,16 @@ def _fullest_overload(found: Sequence[Any]) -> Any:
     """Return the first overload with the most parameters, or the function itself if it has no overloads."""
     overloads = [node for node in found if any("overload" in ast.unparse(mark) for mark in node.decorator_list)]
     count: Callable[[Any], int] = lambda node: len(node.args.args) + len(node.args.kwonlyargs)  # noqa: E731
-    return max(overloads, key=count) if overloads else found[-1]
+    if not overloads:
+        return found[-1]
+    node, implemented = max(overloads, key=count), found[-1].args
+    if node.args.kwarg and node.args.kwarg.arg != getattr(implemented.kwarg, "arg", None):  # from `api.options`
+        typed = len(node.args.kwonlyargs)
+        node.args.kwonlyargs += implemented.kwonlyargs[typed:]
+        node.args.kw_defaults += implemented.kw_defaults[typed:]
+        settings = ast.unparse(node.args.kwarg.annotation).replace("_", "").replace("Options", "Settings")
+        node.args.kwarg = implemented.kwarg and ast.arg(implemented.kwarg.arg, ast.Name(settings))
+    return node
 
 
 def _function(name: str, node: Any, value: Any) -> str:

@@ -1,0 +1,66 @@
+"""The keyword arguments that all overloads of a method share, in the blocking and the asyncio API.
+
+Only type checkers read these. The methods themselves name each argument, with its default and its documentation.
+"""
+
+from collections.abc import Callable, Iterable
+from datetime import datetime, timedelta
+from typing import Generic, TypedDict, TypeVar
+
+from kafkalite.config import ConfigMapping, GroupSettings, TopicSettings
+from kafkalite.model import Headers, TopicPartition
+
+G = TypeVar("G")
+
+
+class TopicOptions(TopicSettings, total=False):
+    """For `Store.topic`."""
+
+    partitions: int | None
+    create: bool
+    validate: bool
+    config: ConfigMapping | None
+
+
+class GroupOptions(GroupSettings, Generic[G], total=False):
+    """For `Store.consumer_group`. `G` is the type of the member."""
+
+    on_assigned: Callable[[G, list[TopicPartition]], object] | None
+    on_revoked: Callable[[G, list[TopicPartition]], object] | None
+    on_lost: Callable[[G, list[TopicPartition]], object] | None
+    config: ConfigMapping | None
+
+
+class _DeliveryOptions(TypedDict, total=False):
+    partition: int | None
+    delay: float | timedelta | None
+    deliver_at: datetime | None
+
+
+class _Conditions(TypedDict, total=False):
+    expected_end_offset: int | None
+    expected_key_offset: int | None
+
+
+class SendOptions(_DeliveryOptions, total=False):
+    """For `Producer.send`."""
+
+    timestamp_ms: int | None
+    headers: Headers
+
+
+class SendManyOptions(_DeliveryOptions, total=False):
+    """For `Producer.send_many`."""
+
+    timestamps_ms: Iterable[int] | None
+    headers: Iterable[Headers] | None
+
+
+class TxSendOptions(SendOptions, _Conditions):
+    """For `Transaction.send`."""
+
+
+class TxSendManyOptions(SendManyOptions, _Conditions, total=False):
+    """For `Transaction.send_many`."""
+
+    validate: bool
