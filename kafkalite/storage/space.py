@@ -1,13 +1,27 @@
-"""Space: how large the store's files may grow, by `max_store_bytes` and by the disk's free space.
+"""Decides whether the store's files may grow, so that a full store can still be emptied.
 
-Three things grow, and each asks here first, under WRITE: the journal by a segment, the index by a part of its file, and
-the checkpoint. Segments and checkpoints are written after WRITE is released, so they record a *claim* in the shared
-page. Without a bound, the index grows without asking, until a write fails.
+Deleting records takes space before it frees any: the deletion is itself a commit, and the cleaner may have to copy live
+batches out of a segment. If appends could take the last byte, a full store would stay full. So they are refused early.
 
-Ordinary appends leave a *reserve* for the operations that free space (`space_rules`). A part of it is a file, which
-other programs cannot fill; it is truncated to release that space. While the reserve is in use, `SharedPage.is_full`
-refuses operations of a lower `Priority`, so that they do not consume what was released. The first of those that finds
-room again restores the reserve.
+    bound      `max_store_bytes`. Without one, only the disk's free space limits the store.
+    reserve    The space that appends must leave. 2 MiB of it are a preallocated file, so that other programs cannot
+               take them. To *release* the reserve is to shorten that file.
+    priority   How much of the reserve an operation may use, from none (APPEND) to all (FREEING).
+    room       The bytes that an operation of some priority may still take. `space_rules.room` has the formula.
+    claim      The size of a segment or checkpoint that has been granted under the WRITE lock, but is written after that
+               lock is released. It is in the shared page, so that no other process is granted the same bytes.
+
+For example, on a disk with 100 KiB left:
+
+1. An append needs a new segment of 512 KiB. `claim_segment` finds no room for APPEND, and raises `StoreFullError`.
+2. The user deletes a topic, and that commit needs the segment too. There is room for FREEING, so 512 KiB of the reserve
+   are released. `SharedPage.is_full` now refuses appends in every process, or they would fill the new segment.
+3. The cleaner frees the topic's segments, and `refill` extends the reserve's file again.
+4. The next append calls `admit`, which finds room, completes the reserve, and clears `is_full`.
+
+Three things grow, and each asks here first, under WRITE: the journal (`claim_segment`), the checkpoint
+(`claim_checkpoint`) and the index (`_grow_index`). Without a bound, the index grows until a write fails, and then gets
+a part of the reserve. This module never frees anything: `storage.allocator` runs the cleaner before an append fails.
 """
 
 import contextlib
@@ -33,7 +47,7 @@ SEGMENT, CHECKPOINT = range(2)
 
 
 class Space:
-    """The disk space of an open store."""
+    """Measures the files of an open store, and grants or refuses their growth."""
 
     def __init__(
         self,
@@ -66,11 +80,11 @@ class Space:
         return self._segments.used_bytes() + files + sum(self._page.claims)
 
     def segment_limit(self) -> int:
-        """Return `space_rules.segment_limit` for this store."""
+        """Return the size of the largest segment that the cleaner could still move."""
         return segment_limit(self._locate(), self._settings())
 
     def room(self, priority: Priority) -> int:
-        """Return `space_rules.room` for this store."""
+        """Return how many more bytes an operation may take; negative if space that it must leave is in use."""
         usage = self._usage()
         is_unbounded = self.may_exceed_bound and priority is not Priority.APPEND
         return space_rules.room(usage._replace(bound=0) if is_unbounded else usage, priority)
@@ -90,9 +104,10 @@ class Space:
     # Taking space, under WRITE
 
     def claim_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
-        """Return the size of the next segment, which the caller prepares under SPARE. Then it calls `end_claim`.
+        """Claim space for the next segment, and return its size. Raises `StoreFullError`.
 
-        Raises `StoreFullError`.
+        If it has to come from the reserve, it gets only `min_size`. The caller holds SPARE, creates the segment, and
+        then calls `end_claim`.
         """
         self.end_claim(SEGMENT)  # of a process that was killed
         self._index.set_bound(self._bound())  # a follower makes no commit that would notice a change
@@ -109,7 +124,7 @@ class Space:
         return size
 
     def claim_checkpoint(self) -> bool:
-        """Return whether there is ample room for another copy of the index. If so, the caller calls `end_claim`."""
+        """Claim space for a copy of the index, if two would fit. After True, the caller must call `end_claim`."""
         size = disk.path_size(self._locate().index)
         self.end_claim(CHECKPOINT)
         if self.room(Priority.APPEND) < 2 * size:
@@ -118,13 +133,15 @@ class Space:
         return True
 
     def end_claim(self, claim: int) -> None:
+        """Stop counting a claim, because its file now exists or never will."""
         with contextlib.suppress(ValueError):  # the store is closed
             self._page.claims[claim] = 0
 
     def admit(self, priority: Priority, size: int = 0) -> None:
-        """Admit operations of a priority again, and restore the reserve if possible; raises `StoreFullError`.
+        """Let a full store accept operations of this priority again, or raise `StoreFullError`.
 
-        `size` is that of a segment that is known to fit.
+        If there is room even for appends, the reserve is restored, and the store is no longer full. `size` is that of
+        a segment for which the caller has already found such room.
         """
         room, last = self.room(Priority.APPEND), self.room(Priority.FREEING)
         if size or room >= 0 or (last >= RESERVED_FROM[Priority.DRAINING] and self._has_free_range(room)):
@@ -136,15 +153,22 @@ class Space:
             raise self._full(0)
 
     def _has_free_range(self, room: int) -> bool:
-        """Return whether a single file without holes has grown into the reserve, and has freed that much since."""
+        """Return whether a segment fits in a freed range inside a single file, although the file may not grow.
+
+        On a file system without holes, freeing a segment returns nothing to the disk, so `room` stays negative.
+        """
         return room < 0 < self._segments.fit(segment.FIRST_SIZE, segment.FIRST_SIZE, room)
 
     def refill(self) -> None:
-        """While the reserve is in use, take back what a cleaning has freed, before another program does."""
+        """In a full store, extend the reserve's file over freed space, before another program takes it.
+
+        The file stays a little short, so that the store is still known to be full when it is opened again.
+        """
         if self._page.is_full[0]:
             self._hold(min(RESERVE_BYTES - UNIT, self.room(Priority.FREEING) - SMALL_FILES_BYTES))
 
     def _hold(self, size: int) -> None:
+        """Extend the reserve's file to `size` bytes."""
         place = self._locate()
         if (held := disk.path_size(place.reserve)) < size:
             file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
@@ -152,7 +176,7 @@ class Space:
                 disk.preallocate(file.fd, held, size)
 
     def release(self, size: int) -> bool:
-        """Use bytes of the reserve, and refuse lower priorities; return False if its file had none left."""
+        """Release bytes of the reserve, and refuse the priorities without room for them. False if none were left."""
         with_room = (one for one in Priority if one and self.room(one) >= size)
         self._page.is_full[0] = next(with_room, Priority.FREEING)
         return _shorten_reserve(self._locate(), size)
@@ -176,6 +200,7 @@ class Space:
         return max(INDEX_STEP, step - step % INDEX_STEP)
 
     def _full(self, size: int) -> StoreFullError:
+        """Return the error for `size` bytes that do not fit, with the limit that applies and what would help."""
         place, bound = self._locate(), self._bound()
         fix = "delete records or lower their retention"
         if (kept := 2 * self._usage().state) > self.used_bytes() // 8:
@@ -206,7 +231,7 @@ class Space:
 
 
 def segment_limit(place: Place, settings: Mapping[str, Any]) -> int:
-    """Return `space_rules.segment_limit` for a store, which need not be open."""
+    """Return the size of the largest segment that the cleaner could still move. The store need not be open."""
     return space_rules.segment_limit(settings["max_store_bytes"], settings["segment_bytes"], _free_bytes(place))
 
 
@@ -231,4 +256,5 @@ def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
 
 
 def is_reserve_in_use(place: Place) -> bool:
+    """Return whether a part of the reserve was released, and has not been restored."""
     return place.reserve.exists() and disk.path_size(place.reserve) < RESERVE_BYTES

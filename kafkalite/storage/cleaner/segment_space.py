@@ -1,25 +1,38 @@
-"""Segment space: frees segments that are not worth their disk space.
+"""Returns the disk space of removed records, by emptying and freeing segments.
 
-    1  usage       reads from the ledger how many bytes of each segment are live (`storage.index.ledger`)
-    2  relocate    while less of the store is live than `cleaner_min_live_ratio`, copies the live batches of the
-                   segments with the least live data to the journal's end (`storage.commit.Relocation`)
-    3  internal    rewrites the last records of an internal log, if only they keep segments in use
-    4  free        frees the segments without a live batch, unless a copy needs them (`storage.copy.retained`)
+Retention, compaction and deletions only make batches unreachable. Their bytes stay in the journal, which can be freed
+only a whole segment at a time. All logs share the segments, so one small batch that is kept forever would keep a large
+segment. This module copies such batches to the journal's end, and then frees their segments.
 
-Step 4 first flushes, so that the copies are on disk. It frees only segments that lie wholly before `durable` and
-`published`. First it writes a link durably into the header of the next segment that stays, which leads past them
-(`segment.Header.link`). Then it frees their space, and last it deletes their rows. If a map prevents freeing a segment,
-it keeps its row, so the next cleaning tries again.
+    live       A batch is live while readers can reach it. The *ledger* counts each segment's live bytes.
+    dead       A segment is dead when it has no live batch.
+    retained   A segment that a backup, a check or a replica still has to read (`storage.copy.retained`). To *evict* it
+               is to free it anyway, as the last resort of a full store. That reader then restarts.
+    state      The last record of each key of an internal log, such as a group's current offsets.
+    path       The chain of segments that recovery follows: each header says where the previous segment ends.
 
-`worth_moving` and `worth_rewriting` decide, and do not use the disk. Once nothing is left to free, all steps are
-skipped until a segment ends, the catalog changes, or batches are copied.
+For example, with segments of 64 MiB, of which the last one is still being written:
 
-When space is short, `squeeze_segments` also ends the last segment, moves batches for a smaller gain, and trims a large
-internal log one segment at a time.
+    segment    1    2    3    4
+    live MiB   0    2   60   10    before
+    live MiB   -    -   60   12    after: 1 was dead, 2 was worth moving, and 3 was not
 
-Step 3 appends the log's current state again, then raises its start past the old records. If another process writes in
-between, the later record wins. A rebuild ignores records before the start even if their segment still exists, because
-the segment with the newer record may be gone.
+`free_segments` has four steps:
+
+1. Read each segment's live bytes from the ledger (`usage_before`).
+2. Choose the emptiest segments (`worth_moving`), and copy their live batches, which keep their offsets (`relocate`).
+3. If only an internal log keeps segments alive (`worth_rewriting`), append its state again, and raise its log start
+   offset past the old records (`rewrite`). If another process writes in between, the later record wins. Recovery
+   ignores the old records even if their segment still exists, because the segment with a newer one may be gone.
+4. Free the dead segments that are not retained, and that lie wholly before the durable and published positions.
+
+The order within step 4 makes a crash harmless. It flushes the copies. Then it writes a durable *link* into the header
+of the next segment that stays, so that the path skips the dead ones (`segment.Header.link`). Then it frees their space,
+and last it deletes their rows in the index. If another process's memory map prevents freeing a segment, its row stays,
+and the next cleaning tries again.
+
+Once nothing is left to free, all steps are skipped until a segment ends, the catalog changes, or batches are copied.
+A full store tries harder, with `squeeze_segments` and `merge_segments`.
 """
 
 import contextlib
@@ -85,9 +98,9 @@ class FreedSpace(NamedTuple):
 
     freed: int = 0
     blocked: int = 0
-    """A map prevents freeing it at present."""
+    """Not freed yet, because another process has it mapped."""
     can_evict: bool = False
-    """Whether more could be freed, but a copy retains it."""
+    """Whether more could be freed, by evicting retained segments."""
 
 
 # Decisions
@@ -96,12 +109,11 @@ class FreedSpace(NamedTuple):
 def worth_moving(
     sizes: Mapping[int, int], live: Mapping[int, int], min_live_ratio: float, *, is_short: bool = False
 ) -> set[int]:
-    """Return the segments whose live batches should be copied, so that they can be freed: those with fewest live bytes
-    first.
+    """Return the segments whose live batches should be copied, so that they can be freed.
 
-    These are the segments with almost no live data, and more as necessary until `min_live_ratio` of the disk space
-    is live. One segment is not counted: the oldest one of a topic with a retention limit soon becomes free on its own.
-    If space `is_short`, they are all segments below that ratio.
+    The emptiest are chosen until `min_live_ratio` of the remaining space is live, and always those that are almost
+    empty. One segment of waste is tolerated, because retention soon frees a topic's oldest segment without any copying.
+    If space `is_short`, every segment below the ratio is chosen.
     """
     used = sum(sizes[number] for number in live)
     slack = max(sizes.values(), default=0)
@@ -138,7 +150,11 @@ def worth_rewriting(usage: SegmentUsage, states: Mapping[int, int]) -> set[int]:
 
 
 def squeeze_segments(engine: Engine, *, evicts: bool = False) -> FreedSpace:
-    """Like `free_segments`, when space is short, and again as long as that gains space."""
+    """Free as much as possible in a full store, by repeating `free_segments` as long as that gains room.
+
+    It also ends the last segment so that it can be freed, moves batches for a smaller gain, and trims a large internal
+    log one segment at a time.
+    """
     with contextlib.suppress(StoreFullError):
         _end_segment(engine)
     freed = 0
@@ -191,7 +207,10 @@ def end_drained_segment(engine: Engine, *, force: bool) -> None:
 
 
 def _end_segment(engine: Engine) -> None:
-    """Begin a new segment if the last one can be freed then, and is half full or too large for the room there is."""
+    """Begin a new segment, so that the last one can be freed.
+
+    That is worthwhile if it is half written or oversized, less than half live, and there is room to copy that part.
+    """
     now, live = _last_segment(engine)
     is_movable = live < min(now.segment_size // 2, _room_to_copy(engine))
     is_spent = segment.byte_of(now.tail) > now.segment_size // 2 or now.segment_size > 2 * engine.space.segment_limit()
@@ -200,8 +219,9 @@ def _end_segment(engine: Engine) -> None:
 
 
 def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = False) -> FreedSpace:
-    """Delete the rows of removed batches, and free the segments without live batches, after moving live batches out of
-    others. If space `is_short`, a smaller gain is worth moving them. If it `evicts`, nothing is retained.
+    """Run the four steps that the module describes.
+
+    If space `is_short`, batches are moved for a smaller gain. With `evicts`, retained segments are freed too.
     """
     positions = engine.index.positions()
     end = segment.number_of(positions.tail)
@@ -250,7 +270,7 @@ def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = Fals
 
 
 def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
-    """Return what determines the segments to free, apart from copies."""
+    """Return a value that changes when there may be more to free: a segment ends, or the catalog or role changes."""
     return b"%d %d %d" % (end, index.log_end(transaction, CATALOG_LOG)[0], engine.is_following)
 
 
@@ -291,7 +311,7 @@ def unused_bytes(engine: Engine) -> int:
 
 
 def _room_to_copy(engine: Engine) -> int:
-    """Return how many bytes may be copied, so that a deletion still has room if that frees nothing."""
+    """Return how many bytes may be copied. One small segment is left for a deletion, in case copying frees nothing."""
     return engine.space.room(Priority.FREEING) + unused_bytes(engine) - segment.FIRST_SIZE
 
 
@@ -395,6 +415,7 @@ def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
 
 
 def record_sizes(engine: Engine, log_id: int) -> list[int]:
+    """Return the size of each record that a rewrite of an internal log would append."""
     rows = (row for table in _state_tables(log_id) for row in published.table(engine, table))
     return [secondary.state_size(key, value) + RECORD_OVERHEAD for key, value in rows]
 
@@ -435,7 +456,7 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
 
 
 def _state_size(engine: Engine, log_id: int) -> int:
-    """Return the size of an internal log's state. A large one is read again once the log has grown in proportion."""
+    """Return the bytes of an internal log's state. A large state is measured again after one record per eight keys."""
     known = _totals(engine, log_id)
     if known.end < known.state[1]:
         return known.state[0]
@@ -479,7 +500,7 @@ def _append_state(engine: Engine, log_id: int) -> None:
 
 
 class _Chunk:
-    """Some rows of a table, as records of their internal log."""
+    """One commit of a rewrite: the rows of an index table from the key `start`, as records of their internal log."""
 
     def __init__(self, journal: Journal, log_id: int, table: bytes, start: bytes) -> None:
         self._journal = journal
