@@ -1,4 +1,4 @@
-"""The types of a consumer group: members and their phases, events, outputs, and the transition table.
+"""The types of a consumer group: members and their phases, events, and the transition table.
 
 `state_machine` follows this table. An event concerns either one member (it has a `member_id`) or the group. Both kinds
 may change a member's phase, and so may an event about another member.
@@ -104,7 +104,6 @@ class Fence:
     """A member has not sent a heartbeat, or not polled, for too long. It is removed even if it is static."""
 
     member_id: str
-    why: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,48 +148,10 @@ class Tick:
 Event = Join | Leave | Gone | Fence | Owns | Install | TopicsChanged | Tick
 
 
-# Outputs
-
-
-@dataclass(frozen=True, slots=True)
-class Assigned:
-    """A member's assignment changed: it is at `epoch`, may read `assigned`, and must revoke `revoking`."""
-
-    member_id: str
-    epoch: int
-    assigned: Partitions
-    revoking: Partitions
-
-
-@dataclass(frozen=True, slots=True)
-class MemberRemoved:
-    """A member was removed, for the reason `why`; `owned` has its partitions."""
-
-    member_id: str
-    why: str
-    owned: Partitions
-
-
-@dataclass(frozen=True, slots=True)
-class NeedsTarget:
-    """The group has no target for its epoch: compute one from `GroupStateMachine.subscriptions`, and `Install` it."""
-
-    epoch: int
-
-
-Output = Assigned | MemberRemoved | NeedsTarget
-
-
 # The table
 
-_LIVE: Final = (MemberPhase.STABLE, MemberPhase.UNREVOKED, MemberPhase.UNRELEASED)
-_S, _V, _L, _W, _X = (
-    MemberPhase.STABLE,
-    MemberPhase.UNREVOKED,
-    MemberPhase.UNRELEASED,
-    MemberPhase.AWAY,
-    MemberPhase.ABSENT,
-)
+_X, _S, _V, _L, _W = MemberPhase  # absent, stable, unrevoked, unreleased, away
+_LIVE: Final = (_S, _V, _L)
 
 Row = tuple[MemberPhase, type[Event] | None]
 

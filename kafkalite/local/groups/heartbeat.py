@@ -195,7 +195,7 @@ class HeartbeatService:
         if member.is_waiting or is_late or member.progress != progress:
             member.progress, member.polled_ms = progress, now
         elif now - member.polled_ms > limit:
-            member.remove(f"it did not poll for more than max_poll_interval_ms={limit}")
+            member.remove()
 
     def _probe_groups(self, members: Sequence[Membership], now: int, *, is_late: bool) -> bool:
         """Check the ring of each group that has members elsewhere. Return whether the next round must do so too."""
@@ -236,8 +236,7 @@ class HeartbeatService:
             return False
         silent = now - file.words[HEARTBEAT]
         if silent >= LATE_MS and silent > file.words[TIMEOUT]:
-            reason = f"its process sent no heartbeat for {silent} ms"
-            self._remove({name}, lambda member_id: Fence(member_id, reason))
+            self._remove({name}, Fence)
         return silent < quiet_ms
 
     def remove_dead_members(self, timeout: float = DEFAULT_TIMEOUT, *, group_ids: Sequence[str] = ()) -> None:

@@ -191,8 +191,7 @@ class Membership:
         """
         now, instance_id = clock.awake_ms(), self.settings["group_instance_id"]
         away = [one for one in group.members.values() if one.is_away and one.instance_id != instance_id]
-        reason = "it did not return before its session expired"
-        return [Fence(one.member_id, reason) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
+        return [Fence(one.member_id) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
 
     def _join_event(self, topics: tuple[str, ...]) -> Join:
         settings, (_, patterns) = self.settings, self._subscription
@@ -318,9 +317,9 @@ class Membership:
         """Clean up a member that was removed or never joined. Its own thread calls this."""
         self._engine.member_files.end(self.file)
 
-    def remove(self, why: str) -> None:
+    def remove(self) -> None:
         """Remove the member from the group. The heartbeat thread calls this."""
-        self._ensure_target(self._step(lambda _: [Fence(self.member_id, why)]))
+        self._ensure_target(self._step(lambda _: [Fence(self.member_id)]))
 
     def start_waiting(self) -> None:
         """Mark the member as waiting for records, and have its confirmed positions committed now."""

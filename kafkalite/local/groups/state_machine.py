@@ -20,8 +20,8 @@ A partition is an opaque number, here a log id, and is never used again. Nor is 
 time, in ms of one monotonic clock. Deadlines may be lost: `load` then gives each member that must do something one more
 interval.
 
-`step` applies one event, and returns the notifications for members. The members whose records must be written are in
-`changed`. An invalid event raises `GroupError`, and leaves the group as it was.
+`step` applies one event. The members whose records must be written are then in `changed`.
+An invalid event raises `GroupError`, and leaves the group as it was.
 
 Where this departs from Kafka, and why:
 - Kafka moves a member only in that member's heartbeat. Here each step moves all members as far as possible. Members of
@@ -40,6 +40,7 @@ this, and that every member's state fits its partitions.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import fields
 from typing import Any, ClassVar, Final, cast
 
 from kafkalite.local.groups.assignors import MemberSubscription
@@ -47,7 +48,6 @@ from kafkalite.local.groups.events import (
     NONE,
     STATIC_LEAVE_EPOCH,
     TRANSITIONS,
-    Assigned,
     ConsumerGroupMember,
     Event,
     Fence,
@@ -58,10 +58,7 @@ from kafkalite.local.groups.events import (
     Join,
     Leave,
     MemberPhase,
-    MemberRemoved,
     MemberState,
-    NeedsTarget,
-    Output,
     Owns,
     Partitions,
     Tick,
@@ -71,10 +68,7 @@ from kafkalite.local.groups.events import (
 TARGET_TIMEOUT_MS: Final = 1_000
 """How long a member may take to answer `NeedsTarget` before another member is asked."""
 
-JOIN_FIELDS: Final = (
-    "topics", "patterns", "instance_id", "assignors", "classic",
-    "session_timeout_ms", "rebalance_timeout_ms", "client_id", "client_host", "rack_id",
-)  # fmt: skip
+JOIN_FIELDS: Final = tuple(one.name for one in fields(Join) if one.name != "member_id")
 """The fields that a `Join` may change."""
 
 
@@ -92,7 +86,6 @@ class GroupStateMachine:
         self.changed: set[str] = set()
         """Members whose records must be written or removed; "" stands for the group itself."""
         self._is_current = False
-        self._pending_outputs: list[Output] = []
 
     @classmethod
     def load(
@@ -103,7 +96,6 @@ class GroupStateMachine:
         members: Iterable[ConsumerGroupMember],
         target: Mapping[str, Partitions],
         now_ms: int,
-        target_deadline_ms: int | None = None,
     ) -> "GroupStateMachine":
         """Load a group from its records; the group takes ownership of `members`.
 
@@ -118,7 +110,7 @@ class GroupStateMachine:
             if member.deadline_ms is None and member.allowed_ms is not None:
                 member.deadline_ms = now_ms + member.allowed_ms
         if target_epoch < epoch and group.members:
-            group.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS if target_deadline_ms is None else target_deadline_ms
+            group.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
         return group
 
     # Queries
@@ -148,7 +140,7 @@ class GroupStateMachine:
 
     def assignor(self, default: str) -> str:
         """Return the strategy that all members support and most prefer, or `default` if they accept any."""
-        return _vote(member.assignors for member in self.members.values()) or default
+        return self._vote() or default
 
     def next_deadline(self) -> int | None:
         """Return when the next `Tick` is due, in ms, or None if there is no deadline."""
@@ -167,26 +159,25 @@ class GroupStateMachine:
 
     # Events
 
-    def step(self, event: Event, now_ms: int) -> list[Output]:
-        """Apply one event; return the outputs. Raises `GroupError`, changing nothing.
+    def step(self, event: Event, now_ms: int) -> None:
+        """Apply one event. Raises `GroupError`, changing nothing.
 
         The first step after loading also reconciles all members: topics may have been deleted since the group was
         recorded.
         """
         if not self._is_current:
-            self._pending_outputs, self._is_current = self._reconcile_all(now_ms), True
+            self._reconcile_all(now_ms)
+            self._is_current = True
         subject = getattr(event, "member_id", None)
         if subject is not None:
             self._refuse_unknown_member(subject, type(event))
         before = {member.member_id: member.phase for member in self.members.values()}
-        outputs = self.HANDLERS[type(event)](self, event, now_ms)
+        self.HANDLERS[type(event)](self, event, now_ms)
         for member_id in before.keys() | self.members.keys():
             member = self.members.get(member_id)
             row = before.get(member_id, MemberPhase.ABSENT), None if subject not in (None, member_id) else type(event)
             after = MemberPhase.ABSENT if member is None else member.phase
             assert after in TRANSITIONS[row], f"{member_id}: {row} went to {after}, which is not in the table"
-        pending, self._pending_outputs = self._pending_outputs, []
-        return pending + outputs
 
     def _refuse_unknown_member(self, member_id: str, event: type[Event]) -> None:
         member = self.members.get(member_id)
@@ -202,13 +193,12 @@ class GroupStateMachine:
             f"static member {member_id} of group {self.group_id!r} was reported as stopped: join again",
         )
 
-    def _join(self, event: Join, now_ms: int) -> list[Output]:
+    def _join(self, event: Join, now_ms: int) -> None:
         former = self.members.get(event.member_id) or self._instance(event.instance_id)
         self._refuse_join(event, former)
         vote, wanted = self._vote(), None if former is None else former.subscribed_topics
-        outputs: list[Output] = []
         if event.member_id not in self.members:
-            outputs += self._admit(event, former)
+            self._admit(event, former)
         member = self.members[event.member_id]
         if member.is_away:
             member.epoch, member.previous_epoch, member.deadline_ms = 0, 0, None
@@ -218,8 +208,8 @@ class GroupStateMachine:
                 setattr(member, name, getattr(event, name))
                 self.changed.add(member.member_id)
         if wanted != member.subscribed_topics or vote != self._vote():
-            outputs += self._raise_epoch(now_ms)
-        return [*outputs, *self._reconcile_all(now_ms)]
+            self._raise_epoch(now_ms)
+        self._reconcile_all(now_ms)
 
     def _refuse_join(self, event: Join, former: ConsumerGroupMember | None) -> None:
         holder = self._instance(event.instance_id)
@@ -234,7 +224,7 @@ class GroupStateMachine:
         if not _common(lists) and any(lists):
             raise GroupError("inconsistent_protocol", _nothing_in_common(self.group_id, lists))
 
-    def _admit(self, event: Join, former: ConsumerGroupMember | None) -> list[Output]:
+    def _admit(self, event: Join, former: ConsumerGroupMember | None) -> None:
         """Add a member. With the instance id of an absent member it takes that one's place and partitions.
 
         As in Kafka it starts at epoch 0, and so receives its assignment even if no partition moves.
@@ -243,53 +233,50 @@ class GroupStateMachine:
         self.members[member.member_id] = member
         self.changed.add(member.member_id)
         if former is None:
-            return []
+            return
         member.assigned, member.assignors = former.assigned, former.assignors
         if former.member_id in self.target:
             self.target[member.member_id] = self.target[former.member_id]
         self._forget(former)
-        return [MemberRemoved(former.member_id, "replaced", NONE)]
 
     def _instance(self, instance_id: str | None) -> ConsumerGroupMember | None:
         if instance_id is None:
             return None
         return next((one for one in self.members.values() if one.instance_id == instance_id), None)
 
-    def _leave(self, event: Leave, now_ms: int) -> list[Output]:
+    def _leave(self, event: Leave, now_ms: int) -> None:
         member = self.members[event.member_id]
         if member.instance_id is not None and not event.is_final:
-            return self._mark_away(member, now_ms)
-        return self._remove([(member, "left")], now_ms)
+            self._mark_away(member, now_ms)
+        else:
+            self._remove([member], now_ms)
 
-    def _gone(self, event: Gone, now_ms: int) -> list[Output]:
-        member = self.members[event.member_id]
-        if member.instance_id is not None:
-            return self._mark_away(member, now_ms)
-        return self._remove([(member, "its process ended")], now_ms)
+    def _gone(self, event: Gone, now_ms: int) -> None:
+        self._leave(Leave(event.member_id, is_final=False), now_ms)
 
-    def _fence(self, event: Fence, now_ms: int) -> list[Output]:
-        return self._remove([(self.members[event.member_id], event.why)], now_ms)
+    def _fence(self, event: Fence, now_ms: int) -> None:
+        self._remove([self.members[event.member_id]], now_ms)
 
-    def _mark_away(self, member: ConsumerGroupMember, now_ms: int) -> list[Output]:
+    def _mark_away(self, member: ConsumerGroupMember, now_ms: int) -> None:
         """Mark a static member as away. It keeps its partitions, except those that it was revoking."""
         if member.is_away:
-            return []
+            return
         member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, MemberState.STABLE
         member.deadline_ms = now_ms + member.session_timeout_ms
         self.changed.add(member.member_id)
-        return self._reconcile_all(now_ms)
+        self._reconcile_all(now_ms)
 
-    def _owns(self, event: Owns, now_ms: int) -> list[Output]:
+    def _owns(self, event: Owns, now_ms: int) -> None:
         member = self.members[event.member_id]
         self._refuse_claim(member, event)
         member.previous_epoch = event.epoch  # not recorded: an older one only allows more
         if event.owned is None or event.epoch != member.epoch or not member.revoking - event.owned:
-            return []
+            return
         member.revoking &= event.owned
         if not member.revoking:
             member.state, member.deadline_ms = MemberState.STABLE, None
         self.changed.add(member.member_id)
-        return self._reconcile_all(now_ms)
+        self._reconcile_all(now_ms)
 
     def _refuse_claim(self, member: ConsumerGroupMember, event: Owns) -> None:
         if not member.previous_epoch <= event.epoch <= member.epoch:
@@ -307,12 +294,12 @@ class GroupStateMachine:
                     f"and {owner} owns it: drop it and join again",
                 )
 
-    def _install(self, event: Install, now_ms: int) -> list[Output]:
+    def _install(self, event: Install, now_ms: int) -> None:
         problem = next(iter(_duplicates("the target of", event.target)), None)
         if problem is not None:
             raise GroupError("invalid_assignment", f"group {self.group_id!r}: {problem}: assign it to one of them")
         if event.epoch != self.epoch or event.epoch == self.target_epoch:
-            return []
+            return
         self.target_epoch, self.target_deadline_ms = event.epoch, None
         for member_id in self.members:
             partitions = event.target.get(member_id, NONE)
@@ -320,42 +307,36 @@ class GroupStateMachine:
                 self.changed.add(member_id)
             self.target[member_id] = partitions
         self.changed.add("")
-        return self._reconcile_all(now_ms)
+        self._reconcile_all(now_ms)
 
-    def _topics_changed(self, event: TopicsChanged, now_ms: int) -> list[Output]:
+    def _topics_changed(self, event: TopicsChanged, now_ms: int) -> None:
         if not self.members:
-            return []
-        truncated: list[str] = []
+            return
         for member in self.members.values():
             member_id, topics = member.member_id, event.topics.get(member.member_id, member.topics)
             target = self.target.get(member_id, NONE)
             if not event.existing >= member.owned | target or topics != member.topics:
                 self.changed.add(member_id)
-            truncated += [member_id] * (not event.existing >= member.owned)
             member.topics = topics
             member.assigned, member.revoking = member.assigned & event.existing, member.revoking & event.existing
             if not member.revoking and member.state is MemberState.UNREVOKED_PARTITIONS:
                 member.state, member.deadline_ms = MemberState.STABLE, None
             if member_id in self.target:
                 self.target[member_id] = target & event.existing
-        outputs = [*self._raise_epoch(now_ms), *self._reconcile_all(now_ms)]
-        notified = {output.member_id for output in outputs if isinstance(output, Assigned)}
-        left = [self.members[member_id] for member_id in truncated if member_id not in notified]
-        return outputs + [_assigned(member) for member in left if not member.is_away]
+        self._raise_epoch(now_ms)
+        self._reconcile_all(now_ms)
 
-    def _tick(self, event: Tick, now_ms: int) -> list[Output]:
+    def _tick(self, event: Tick, now_ms: int) -> None:
         expired = [one for one in self.members.values() if one.deadline_ms is not None and one.deadline_ms <= now_ms]
         if event.is_late:
             for member in expired:
                 member.deadline_ms = now_ms + cast("int", member.allowed_ms)
         elif expired:
-            return self._remove([(member, _expiry_reason(member)) for member in expired], now_ms)
-        if self.target_deadline_ms is None or self.target_deadline_ms > now_ms:
-            return []
-        self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
-        return [NeedsTarget(self.epoch)]
+            self._remove(expired, now_ms)
+        if self.target_deadline_ms is not None and self.target_deadline_ms <= now_ms:
+            self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
 
-    HANDLERS: ClassVar[Mapping[type[Event], Callable[["GroupStateMachine", Any, int], list[Output]]]] = {
+    HANDLERS: ClassVar[Mapping[type[Event], Callable[["GroupStateMachine", Any, int], None]]] = {
         Join: _join,
         Leave: _leave,
         Gone: _gone,
@@ -368,31 +349,29 @@ class GroupStateMachine:
 
     # Consequences
 
-    def _remove(self, removed: Iterable[tuple[ConsumerGroupMember, str]], now_ms: int) -> list[Output]:
-        outputs: list[Output] = []
-        for member, why in removed:
-            outputs.append(MemberRemoved(member.member_id, why, member.owned))
+    def _remove(self, removed: Iterable[ConsumerGroupMember], now_ms: int) -> None:
+        for member in removed:
             self._forget(member)
-        return [*outputs, *self._raise_epoch(now_ms), *self._reconcile_all(now_ms)]
+        self._raise_epoch(now_ms)
+        self._reconcile_all(now_ms)
 
     def _forget(self, member: ConsumerGroupMember) -> None:
         del self.members[member.member_id]
         self.target.pop(member.member_id, None)
         self.changed.add(member.member_id)
 
-    def _raise_epoch(self, now_ms: int) -> list[Output]:
+    def _raise_epoch(self, now_ms: int) -> None:
         self.epoch += 1
         self.changed.add("")
-        if not self.members:
+        if self.members:
+            self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
+        else:
             self.target_epoch, self.target_deadline_ms = self.epoch, None
-            return []
-        self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
-        return [NeedsTarget(self.epoch)]
 
     def _vote(self) -> str | None:
         return _vote(member.assignors for member in self.members.values())
 
-    def _reconcile_all(self, now_ms: int) -> list[Output]:
+    def _reconcile_all(self, now_ms: int) -> None:
         """Move every member as far toward its target as possible now.
 
         One pass is enough. No member's move frees partitions for another: a member owns what it revokes until `Owns`.
@@ -402,12 +381,9 @@ class GroupStateMachine:
                 member.assigned &= self.target[member.member_id]
                 self.changed.add(member.member_id)
         owners = {partition: one.member_id for one in self.members.values() for partition in one.owned}
-        outputs: list[Output] = []
         for member in self.members.values():
             if not member.is_away and self._reconcile(member, owners, now_ms):
-                outputs.append(_assigned(member))
                 self.changed.add(member.member_id)
-        return outputs
 
     def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         """Move one member a step; return whether it moved. A member without a target stays at epoch 0."""
@@ -434,16 +410,6 @@ class GroupStateMachine:
             return True
         is_at_target = member.epoch == self.target_epoch and member.state is MemberState.STABLE
         return is_at_target and member.assigned == self.target.get(member.member_id)
-
-
-def _assigned(member: ConsumerGroupMember) -> Assigned:
-    return Assigned(member.member_id, member.epoch, member.assigned, member.revoking)
-
-
-def _expiry_reason(member: ConsumerGroupMember) -> str:
-    if member.is_away:
-        return f"it did not return within its session timeout of {member.session_timeout_ms} ms"
-    return f"it did not release its partitions within {member.rebalance_timeout_ms} ms"
 
 
 def _duplicates(what: str, sets: Mapping[str, Partitions]) -> Iterable[str]:

@@ -583,10 +583,10 @@ class ConsumerGroups:
                 client.heartbeat_ms = min(client.heartbeat_ms, expired_ms + RECONNECT_MS)
             if is_late:
                 client.heartbeat_ms = now
-            elif now - client.heartbeat_ms > (timeout_ms := client.membership.settings["session_timeout_ms"]):
+            elif now - client.heartbeat_ms > client.membership.settings["session_timeout_ms"]:
                 with self._guard:
                     with contextlib.suppress(FencedMemberError):  # another process has removed it
-                        client.membership.remove(f"it sent no heartbeat for {timeout_ms} ms")
+                        client.membership.remove()
                     self._forget(client)
         for key in [key for key, deadline_ms in self._away.items() if deadline_ms < now]:
             del self._away[key]

@@ -337,7 +337,7 @@ async def test_rejoined_member_is_not_fenced_while_waiting(path: Path) -> None:
         async with store.consumer_group("g", [topic]) as group:
             former = membership(group._sync)
             assert former is not None
-            former.remove("the test says so")
+            former.remove()
             waiting = asyncio.create_task(anext(aiter(group)))  # type: ignore[arg-type]
             await soon(lambda: sockets(store) != [])
             member = membership(group._sync)

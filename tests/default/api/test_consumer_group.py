@@ -391,7 +391,7 @@ def test_a_rewind_by_another_member_holds_when_the_partition_comes_back_unseen(
         with store.consumer_group("g", topic) as other:
             other.seek(SECOND, 2)
         if is_removed:  # as when it is killed: its file still has its old position
-            membership(member).remove("the test says so")
+            membership(member).remove()
             assert next_offset(store, at=SECOND) == 2
         assert offsets(member.records()) == [2, 3, 4, 5]
 
@@ -482,7 +482,7 @@ def test_interrupted_sync_is_repeated(store: Store, monkeypatch: pytest.MonkeyPa
 
 def test_rejoined_member_records_its_position_in_its_new_file(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        membership(group).remove("the test says so")
+        membership(group).remove()
         records = group.records()
         assert [next(records).offset for _ in range(3)] == [0, 1, 2]
         assert membership(group).file.confirmed() == {topic._state.log_ids[0]: 2}

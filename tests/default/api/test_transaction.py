@@ -543,7 +543,7 @@ def test_a_member_that_was_removed_meanwhile_commits_nothing(store: Store, sourc
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError), store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
-            membership(group).remove("a test")
+            membership(group).remove()
         assert values(store, "out") == []
         with store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
@@ -554,7 +554,7 @@ def test_a_member_that_joined_again_within_the_transaction_commits_nothing(store
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError, match="was removed from group"), store.transaction(group) as tx:
             tx.send("out", next(group.records()).value)
-            membership(group).remove("a test")
+            membership(group).remove()
             tx.send("out", next(group.records()).value)
         with store.transaction(group) as tx:
             tx.send_many("out", [record.value for record in group.records()])

@@ -4,7 +4,6 @@ from typing import Any
 
 from kafkalite.local.groups.assignors import assign
 from kafkalite.local.groups.events import (
-    Assigned,
     Event,
     Fence,
     Gone,
@@ -12,14 +11,12 @@ from kafkalite.local.groups.events import (
     Install,
     Join,
     Leave,
-    MemberRemoved,
-    NeedsTarget,
-    Output,
     Owns,
     Tick,
     TopicsChanged,
 )
 from kafkalite.local.groups.state_machine import GroupStateMachine
+from tests.default.local.groups.effects import Assigned, Effect, MemberRemoved, NeedsTarget, effects_of
 from tests.default.local.groups.invariants import description, violations
 from tests.kit.golden import Command
 
@@ -77,7 +74,7 @@ class GroupScript:
         return self._told(Gone(command.words[0]))
 
     def do_fence(self, command: Command) -> str:
-        return self._told(Fence(command.words[0], command.options["why"]))
+        return self._told(Fence(command.words[0]))
 
     def do_heartbeat(self, command: Command) -> str:
         """heartbeat MEMBER [epoch=N] [owns=a-0,a-1 | owns=]: at its present epoch, if none is given."""
@@ -135,18 +132,18 @@ class GroupScript:
 
     def _told(self, event: Event) -> str:
         self.group.changed.clear()
-        outputs = self.group.step(event, self.now_ms)
+        effects = effects_of(self.group, event, self.now_ms)
         changed = self.group.changed
         written = ", ".join(name or "the group" for name in sorted(changed)) or "nothing"
-        return "\n".join([*map(self._output, outputs), f"written: {written}"])
+        return "\n".join([*map(self._effect, effects), f"written: {written}"])
 
-    def _output(self, output: Output) -> str:
-        match output:
+    def _effect(self, effect: Effect) -> str:
+        match effect:
             case Assigned(member_id, epoch, assigned, revoking):
                 sets = {"assigned": assigned} | ({"revoking": revoking} if revoking else {})
                 return f"-> {member_id} at {epoch}{self._sets(**sets)}"
-            case MemberRemoved(member_id, why, owned):
-                return f"-> {member_id} removed ({why}){self._sets(**({'owned': owned} if owned else {}))}"
+            case MemberRemoved(member_id, owned):
+                return f"-> {member_id} removed{self._sets(**({'owned': owned} if owned else {}))}"
             case NeedsTarget(epoch):
                 return f"-> needs a target for epoch {epoch}"
 

@@ -24,14 +24,13 @@ from kafkalite.local.groups.events import (
     Leave,
     MemberPhase,
     MemberState,
-    NeedsTarget,
-    Output,
     Owns,
     Partitions,
     Tick,
     TopicsChanged,
 )
 from kafkalite.local.groups.state_machine import GroupStateMachine
+from tests.default.local.groups.effects import Effect, NeedsTarget, effects_of
 from tests.default.local.groups.invariants import description, violations
 
 REBALANCE_TIMEOUT_MS = 500
@@ -203,7 +202,7 @@ class World:
         away = [one.member_id for one in self.group.members.values() if one.is_away]
         if away:
             name = self.rng.choice(away)
-            events = [Leave(name, is_final=False), Leave(name), Gone(name), Fence(name, "test")]
+            events = [Leave(name, is_final=False), Leave(name), Gone(name), Fence(name)]
             self.step(self.rng.choices(events, [4, 1, 4, 1])[0])
 
     def stop(self) -> None:
@@ -214,10 +213,10 @@ class World:
     def fence(self) -> None:
         client = self.some(sorted(name for name, one in self.clients.items() if one.is_stopped))
         if client is not None and client.member_id in self.group.members:
-            self.step(Fence(client.member_id, "it stopped"))
+            self.step(Fence(client.member_id))
 
     def stranger(self) -> None:
-        event = self.rng.choice([Leave("x"), Gone("x"), Fence("x", ""), Owns("x", 0)])
+        event = self.rng.choice([Leave("x"), Gone("x"), Fence("x"), Owns("x", 0)])
         try:
             self.step(event)
         except GroupError as error:
@@ -288,13 +287,13 @@ class World:
 
     # What must hold
 
-    def step(self, event: Event) -> list[Output]:
+    def step(self, event: Event) -> list[Effect]:
         before = {name: replace(member) for name, member in self.group.members.items()}
-        described, outputs = description(self.group), list[Output]()
+        described, effects = description(self.group), list[Effect]()
         is_first = not self.group._is_current
         self.story.append(f"{self.now_ms} {event}")
         try:
-            outputs = self.group.step(event, self.now_ms)
+            effects = effects_of(self.group, event, self.now_ms)
         except GroupError:
             self.refused += 1
             if description(self.group) != described and not is_first:
@@ -302,22 +301,19 @@ class World:
             raise
         except AssertionError as error:
             raise self.violation(str(error)) from None
-        self.judge(event, before, outputs)
+        self.judge(event, before)
         if not is_first:
             self.note(event, before)
-        return outputs
+        return effects
 
     def violation(self, what: str) -> ViolationError:
         return ViolationError("\n".join([f"seed {self.seed}: {what}", *self.story[-12:], str(description(self.group))]))
 
-    def judge(self, event: Event, before: dict[str, ConsumerGroupMember], outputs: list[Output]) -> None:
+    def judge(self, event: Event, before: dict[str, ConsumerGroupMember]) -> None:
         problems = violations(self.group)
         problems += self.in_hand_problems()
         for name in before.keys() & self.group.members.keys():
             problems += self.leaving_problems(event, before[name], self.group.members[name])
-        for output in outputs:
-            if isinstance(output, NeedsTarget) and output.epoch != self.group.epoch:
-                problems.append(f"asks for a target of {output.epoch}")
         if problems:
             raise self.violation("; ".join(problems))
 
@@ -378,12 +374,12 @@ class World:
         while self.dead:
             self.notice_death()
         self.now_ms += 100
-        if any(isinstance(output, NeedsTarget) for output in self.step(Tick())):
+        if any(isinstance(effect, NeedsTarget) for effect in self.step(Tick())):
             self.assign()
         for client in list(self.clients.values()):
             if client.is_stopped:
                 if client.member_id in self.group.members:
-                    self.step(Fence(client.member_id, "it stopped"))
+                    self.step(Fence(client.member_id))
                 del self.clients[client.member_id]
             else:
                 self.hear(client, how_much=1.0)

@@ -334,7 +334,7 @@ def test_confirmed_offsets_are_committed_when_a_member_is_removed(pair: tuple[St
     store, stays, other = pair
     has_both_from_50(stays, other)
     handed_out = [(batch[0].partition, batch[-1].offset) for batch in (stays.poll(7, timeout=0) for _ in range(2))]
-    member_of(stays).remove("the test says so")
+    member_of(stays).remove()
     (first, last), (second, _) = handed_out
     assert next_offset(store, at=TopicPartition("t", first)) == last + 1
     assert next_offset(store, at=TopicPartition("t", second)) == 50

@@ -297,7 +297,7 @@ def test_a_removed_member_may_not_commit_and_iterating_joins_again(store: Store,
         records = iter(group)
         assert offsets(itertools.islice(records, 3)) == [0, 1, 2]
         member = membership(group)
-        member.remove("the test says so")
+        member.remove()
         with pytest.raises(FencedMemberError, match="no longer a member"):
             group.commit()
         until(lambda: next(records).offset == 2, "it joins again, and begins behind what it had confirmed")
@@ -312,7 +312,7 @@ def test_on_revoked_is_called_if_there_is_no_on_lost(store: Store, topic: Topic[
     seen: list[Names] = []
     with store.consumer_group("g", topic, on_revoked=lambda _group, names: seen.append(names)) as group:
         one(group)
-        membership(group).remove("the test says so")
+        membership(group).remove()
         group.poll(timeout=0)
         assert seen == [[FIRST]]
 
@@ -324,7 +324,7 @@ def test_a_fenced_member_that_its_callback_closes_does_not_rejoin(
     options: dict[str, Any] = {callback: lambda group, _names: group.close()}
     with store.consumer_group("g", topic, **options) as group:
         one(group)
-        membership(group).remove("the test says so")
+        membership(group).remove()
         with pytest.raises(ClosedError, match="rebalance callback"):
             group.poll(timeout=0)
     assert member_files(store) == 0
@@ -337,7 +337,7 @@ def test_records_of_a_fenced_member_are_not_in_flight_elsewhere(store: Store, ma
     with store.consumer_group("g", topic) as fenced:
         records = iter(fenced)
         assert offsets(itertools.islice(records, 10)) == list(range(10))
-        membership(fenced).remove("the test says so")
+        membership(fenced).remove()
         with store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
             one(other)
             next(records)
@@ -404,7 +404,7 @@ def test_other_members_continue_after_one_was_removed(store: Store, manual_clock
     with removed, store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
         one(removed)
         member = membership(removed)
-        member._step(lambda _: [Fence(member.member_id, "as another's tick does")])
+        member._step(lambda _: [Fence(member.member_id)])
         manual_clock.advance(0.2)
         records = iter(other)
         assert offsets(itertools.islice(records, 5)) == [0, 1, 2, 3, 4]
@@ -637,7 +637,7 @@ def test_a_removed_member_logs_why_its_records_come_again(
     store: Store, topic: Topic[Any, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.consumer_group("g", topic) as group:
-        membership(group).remove("the test says so")
+        membership(group).remove()
         group.poll(timeout=0)
     assert "max_poll_interval_ms" in caplog.text
 

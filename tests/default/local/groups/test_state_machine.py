@@ -9,7 +9,6 @@ from kafkalite.local.groups.assignors import MemberSubscription
 from kafkalite.local.groups.events import (
     NONE,
     TRANSITIONS,
-    Assigned,
     ConsumerGroupMember,
     Event,
     Fence,
@@ -20,15 +19,13 @@ from kafkalite.local.groups.events import (
     Join,
     Leave,
     MemberPhase,
-    MemberRemoved,
     MemberState,
-    NeedsTarget,
-    Output,
     Owns,
     Tick,
     TopicsChanged,
 )
 from kafkalite.local.groups.state_machine import TARGET_TIMEOUT_MS, GroupStateMachine
+from tests.default.local.groups.effects import Assigned, MemberRemoved, NeedsTarget, effects_of
 from tests.default.local.groups.invariants import description, violations
 from tests.kit.golden import compare
 
@@ -69,10 +66,10 @@ def test_every_event_is_in_the_table_for_every_phase_or_is_refused() -> None:
 
 def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
     class Hasty(GroupStateMachine):
-        def _reconcile_all(self, now_ms: int) -> list[Output]:
+        def _reconcile_all(self, now_ms: int) -> None:
             for member in self.members.values():
                 member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
-            return super()._reconcile_all(now_ms)
+            super()._reconcile_all(now_ms)
 
     group = group_of(a=parts(1), b=parts())
     retarget(group, a=parts(), b=parts(1))
@@ -109,7 +106,7 @@ def test_state_diagram_is_generated_from_the_table() -> None:
     )
 
 
-@pytest.mark.parametrize("event", [Leave("x"), Gone("x"), Fence("x", "why"), Owns("x", 1)])
+@pytest.mark.parametrize("event", [Leave("x"), Gone("x"), Fence("x"), Owns("x", 1)])
 def test_unknown_member_is_refused(event: Event) -> None:
     group = group_of(a=parts(1))
     with pytest.raises(GroupError, match="x is not, or no longer, a member of group 'g': join again") as caught:
@@ -125,10 +122,10 @@ def test_each_released_partition_is_free_immediately() -> None:
     group = group_of(a=parts(1, 2, 3), b=parts())
     retarget(group, a=parts(1), b=parts(2, 3))
     group.changed.clear()
-    assert group.step(Owns("a", 2, parts(1, 3)), 7) == [Assigned("b", 3, parts(2), parts())]
+    assert effects_of(group, Owns("a", 2, parts(1, 3)), 7) == [Assigned("b", 3, parts(2), parts())]
     assert (group.members["a"].revoking, group.members["a"].deadline_ms) == (parts(3), 500)
     assert group.changed == {"a", "b"}
-    assert group.step(Owns("a", 2, parts(1)), 8) == [
+    assert effects_of(group, Owns("a", 2, parts(1)), 8) == [
         Assigned("a", 3, parts(1), parts()),
         Assigned("b", 3, parts(2, 3), parts()),
     ]
@@ -137,8 +134,8 @@ def test_each_released_partition_is_free_immediately() -> None:
 
 def test_unchanged_members_are_not_written() -> None:
     group = group_of(a=parts(1), b=parts(2))
-    assert group.step(Owns("a", 2, parts(1)), 0) == []
-    assert group.step(Owns("b", 2), 0) == []
+    assert effects_of(group, Owns("a", 2, parts(1)), 0) == []
+    assert effects_of(group, Owns("b", 2), 0) == []
     assert group.changed == set()
 
 
@@ -148,7 +145,7 @@ def test_heartbeat_with_an_old_epoch_releases_nothing() -> None:
     group.step(Owns("a", 2), 0)
     retarget(group, a=parts(1), b=parts())  # to epoch 3, and a does not know
     retarget(group, a=parts(), b=parts(1))
-    assert group.step(Owns("a", 2, parts()), 0) == []
+    assert effects_of(group, Owns("a", 2, parts()), 0) == []
     assert group.owner(1) == "a"
     group.step(Owns("a", 3, parts()), 0)
     assert group.owner(1) == "b"
@@ -158,23 +155,23 @@ def test_claiming_another_members_partition_is_fenced_but_a_deleted_one_is_not()
     group = group_of(a=parts(1), b=parts(2))
     with pytest.raises(GroupError, match="claims partition 2, and b owns it"):
         group.step(Owns("a", 2, parts(1, 2)), 0)
-    assert group.step(Owns("a", 2, parts(1, 77)), 0) == []
+    assert effects_of(group, Owns("a", 2, parts(1, 77)), 0) == []
 
 
-def test_member_without_a_target_stays_at_epoch_0_without_outputs() -> None:
+def test_member_without_a_target_stays_at_epoch_0_without_an_assignment() -> None:
     """Its first `Assigned` is its first assignment: who reads until the end waits for it."""
     group = group_of(a=parts(1))
-    assert group.step(Join("b", ("t",)), 0) == [NeedsTarget(2)]
-    assert group.step(Owns("b", 0), 0) == []
-    assert group.step(Install(2, {"a": parts(1)}), 0) == [
+    assert effects_of(group, Join("b", ("t",)), 0) == [NeedsTarget(2)]
+    assert effects_of(group, Owns("b", 0), 0) == []
+    assert effects_of(group, Install(2, {"a": parts(1)}), 0) == [
         Assigned("a", 2, parts(1), parts()), Assigned("b", 2, parts(), parts()),
     ]  # fmt: skip
 
 
 def test_a_target_for_an_older_epoch_and_the_same_target_again_are_ignored() -> None:
     group = group_of(a=parts(1))
-    assert group.step(Install(0, {"a": parts(2)}), 0) == []
-    assert group.step(Install(1, {"a": parts(2)}), 0) == []
+    assert effects_of(group, Install(0, {"a": parts(2)}), 0) == []
+    assert effects_of(group, Install(1, {"a": parts(2)}), 0) == []
     assert (group.owner(2), group.changed) == (None, set())
 
 
@@ -187,8 +184,8 @@ def test_static_member_rejoining_with_the_same_subscription_keeps_the_epoch() ->
     group.step(Install(1, {"a": parts(1)}), 0)
     group.step(Gone("a"), 0)
     group.changed.clear()
-    assert group.step(Join("b", ("u", "t"), instance_id="A"), 1) == [
-        MemberRemoved("a", "replaced", parts()), Assigned("b", 1, parts(1), parts()),
+    assert effects_of(group, Join("b", ("u", "t"), instance_id="A"), 1) == [
+        MemberRemoved("a", parts(1)), Assigned("b", 1, parts(1), parts()),
     ]  # fmt: skip
     assert (group.epoch, group.changed, group.next_deadline()) == (1, {"a", "b"}, None)
 
@@ -223,9 +220,7 @@ def test_repeated_static_leave_does_not_extend_the_deadline() -> None:
     group.step(Join("a", ("t",), instance_id="A", session_timeout_ms=100), 0)
     group.step(Leave("a", is_final=False), 0)
     group.step(Leave("a", is_final=False), 90)
-    assert group.step(Tick(), 100)[0] == MemberRemoved(
-        "a", "it did not return within its session timeout of 100 ms", parts()
-    )
+    assert effects_of(group, Tick(), 100)[0] == MemberRemoved("a", parts())
     assert group.state is GroupState.EMPTY
 
 
@@ -235,7 +230,7 @@ def test_members_that_expire_together_raise_the_epoch_once() -> None:
         group.step(Join(name, ("t",), instance_id=name, session_timeout_ms=100), 0)
     for name in ("a", "b"):
         group.step(Gone(name), 0)
-    assert group.step(Tick(), 100)[-1] == NeedsTarget(4)
+    assert effects_of(group, Tick(), 100)[-1] == NeedsTarget(4)
 
 
 # Topics
@@ -243,14 +238,14 @@ def test_members_that_expire_together_raise_the_epoch_once() -> None:
 
 def test_member_is_notified_of_a_deleted_topic() -> None:
     group = group_of(a=parts(1, 2), b=parts(3))
-    assert group.step(TopicsChanged(parts(2, 3)), 0) == [NeedsTarget(3), Assigned("a", 2, parts(2), parts())]
+    assert effects_of(group, TopicsChanged(parts(2, 3)), 0) == [NeedsTarget(3), Assigned("a", 2, parts(2), parts())]
     assert group.changed == {"", "a"}
     assert group.target["a"] == parts(2)
 
 
 def test_topics_that_change_do_not_wake_an_empty_group() -> None:
     group = GroupStateMachine("g")
-    assert group.step(TopicsChanged(parts()), 0) == []
+    assert effects_of(group, TopicsChanged(parts()), 0) == []
     assert (group.epoch, group.changed) == (0, set())
 
 
@@ -266,11 +261,11 @@ def test_a_group_whose_topic_went_while_it_was_not_loaded_catches_up_with_the_fi
     a = ConsumerGroupMember("a", ("t",), epoch=3, deadline_ms=7)
     b = ConsumerGroupMember("b", ("t",), epoch=4, state=MemberState.UNRELEASED_PARTITIONS)
     group = GroupStateMachine.load("g", 4, 4, [a, b], {"a": parts(), "b": parts()}, now_ms=0)
-    assert group.step(Owns("b", 4, parts()), 0) == [
+    assert effects_of(group, Owns("b", 4, parts()), 0) == [
         Assigned("a", 4, parts(), parts()), Assigned("b", 4, parts(), parts()),
     ]  # fmt: skip
     assert (violations(group), group.changed, group.next_deadline()) == ([], {"a", "b"}, None)
-    assert group.step(Owns("b", 4, parts()), 0) == []
+    assert effects_of(group, Owns("b", 4, parts()), 0) == []
 
 
 # What an assignor is given, and who is asked
@@ -303,8 +298,8 @@ def test_only_a_changed_vote_needs_a_new_target() -> None:
     group = GroupStateMachine("g")
     group.step(Join("a", ("t",), assignors=("range",)), 0)
     group.step(Install(1, {}), 0)
-    assert group.step(Join("a", ("t",), assignors=("range", "sticky")), 0) == []
-    assert group.step(Join("a", ("t",), assignors=("sticky", "range")), 0) == [NeedsTarget(2)]
+    assert effects_of(group, Join("a", ("t",), assignors=("range", "sticky")), 0) == []
+    assert effects_of(group, Join("a", ("t",), assignors=("sticky", "range")), 0) == [NeedsTarget(2)]
 
 
 # Loading
@@ -327,13 +322,12 @@ def test_loading_gives_members_without_a_deadline_one_more_interval() -> None:
     assert group.target_deadline_ms == 10_000 + TARGET_TIMEOUT_MS
     assert group.next_deadline() == 9_000
     assert group.changed == set()
-    assert GroupStateMachine.load("g", 5, 4, members, target, 10_000, target_deadline_ms=3).next_deadline() == 3
 
 
 def test_empty_group_is_loaded_with_its_epoch_and_no_deadline() -> None:
     group = GroupStateMachine.load("g", 7, 3, [], {}, now_ms=0)
     assert (group.state, group.next_deadline()) == (GroupState.EMPTY, None)
-    assert group.step(Join("a", ("t",)), 0) == [NeedsTarget(8)]
+    assert effects_of(group, Join("a", ("t",)), 0) == [NeedsTarget(8)]
 
 
 # The checker

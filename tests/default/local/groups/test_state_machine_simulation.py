@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from kafkalite.local.groups.events import NONE, ConsumerGroupMember, Install, MemberState, Output, Owns, Tick
+from kafkalite.local.groups.events import NONE, ConsumerGroupMember, Install, MemberState, Owns, Tick
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from tests.default.local.groups.simulation import World
 
@@ -56,51 +56,50 @@ class StopsTheWorld(GroupStateMachine):
 class WaitsForEver(GroupStateMachine):
     """Nobody is fenced for not giving up."""
 
-    def _tick(self, event: Tick, now_ms: int) -> list[Output]:
+    def _tick(self, event: Tick, now_ms: int) -> None:
         for member in self.members.values():
             if member.revoking:
                 member.deadline_ms = now_ms + 10_000
-        return super()._tick(event, now_ms)
+        super()._tick(event, now_ms)
 
 
 class AsksOnce(GroupStateMachine):
     """A target that nobody computed is not asked for again."""
 
-    def _tick(self, event: Tick, now_ms: int) -> list[Output]:
+    def _tick(self, event: Tick, now_ms: int) -> None:
         self.target_deadline_ms = None
-        return super()._tick(event, now_ms)
+        super()._tick(event, now_ms)
 
 
 class BelievesAnOldEpoch(GroupStateMachine):
     """A target for an epoch that is over is installed."""
 
-    def _install(self, event: Install, now_ms: int) -> list[Output]:
-        return super()._install(Install(self.epoch, event.target), now_ms)
+    def _install(self, event: Install, now_ms: int) -> None:
+        super()._install(Install(self.epoch, event.target), now_ms)
 
 
 class ReleasesAll(GroupStateMachine):
     """A heartbeat that says what it has is taken for one that has given everything up."""
 
-    def _owns(self, event: Owns, now_ms: int) -> list[Output]:
+    def _owns(self, event: Owns, now_ms: int) -> None:
         member = self.members[event.member_id]
-        return super()._owns(Owns(event.member_id, event.epoch, event.owned and event.owned - member.revoking), now_ms)
+        super()._owns(Owns(event.member_id, event.epoch, event.owned and event.owned - member.revoking), now_ms)
 
 
 class RemovesInSilence(GroupStateMachine):
     """Nobody computes a new target when a member is gone."""
 
-    def _raise_epoch(self, now_ms: int) -> list[Output]:
-        told = super()._raise_epoch(now_ms)
+    def _raise_epoch(self, now_ms: int) -> None:
+        super()._raise_epoch(now_ms)
         if self._is_removing:
             self.target_epoch, self.target_deadline_ms = self.epoch, None
-        return told if not self._is_removing else []
 
     _is_removing = False
 
-    def _remove(self, removed: object, now_ms: int) -> list[Output]:
+    def _remove(self, removed: object, now_ms: int) -> None:
         self._is_removing = True
         try:
-            return super()._remove(removed, now_ms)  # type: ignore[arg-type]
+            super()._remove(removed, now_ms)  # type: ignore[arg-type]
         finally:
             self._is_removing = False
 
