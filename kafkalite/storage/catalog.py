@@ -33,10 +33,11 @@ import lmdb
 import msgpack
 
 from kafkalite import config
+from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
 from kafkalite.formats.records import native
-from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS, SealedBatch
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.index import index
 from kafkalite.system import clock, disk
@@ -103,6 +104,12 @@ def batch_of(facts: Sequence[Fact]) -> SealedBatch:
         keys=[msgpack.packb(key) for key, _ in facts],
         base_timestamp=clock.now_ms(),
     )
+
+
+def appends_of(facts: Sequence[Fact]) -> list[Append]:
+    """Return the appends that record these facts: none without facts, and several if they do not fit one batch."""
+    firsts = range(0, len(facts), MAX_BATCH_RECORDS)
+    return [Append(CATALOG_LOG, batch_of(facts[first : first + MAX_BATCH_RECORDS])) for first in firsts]
 
 
 def rows(columns: Columns) -> list[tuple[bytes, bytes | None]]:

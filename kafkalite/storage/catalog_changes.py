@@ -7,9 +7,7 @@ from kafkalite import config
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
-from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -28,7 +26,8 @@ def create_topic(engine: Engine, name: str, partitions: int | None, settings: Ma
             return []
         count = partitions or 1
         first, next_log = new_logs(snapshot, engine, name, count)
-        return _appends(catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None), next_log)
+        fact = catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None)
+        return catalog.appends_of([fact, next_log])
 
     check_name(name)
     engine.decide(decide)
@@ -95,7 +94,7 @@ def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
             raise UnknownTopicError(
                 f"there is no topic {name!r} in {engine.place.path}: store.topics() lists all topics"
             )
-        return [*_appends((("topic", name), None)), *(also(snapshot) if also else ())]
+        return [*catalog.appends_of([(("topic", name), None)]), *(also(snapshot) if also else ())]
 
     log_ids = engine.topic(name).log_ids
     engine.decide(decide, priority=Priority.FREEING)
@@ -106,7 +105,8 @@ def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
     """Change the store's settings. A change to `durability="commit"` first flushes everything."""
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        return _appends((("store",), (index.fact(snapshot.lmdb_transaction, "store") or {}) | dict(settings)))
+        stored = index.fact(snapshot.lmdb_transaction, "store") or {}
+        return catalog.appends_of([(("store",), stored | dict(settings))])
 
     if engine.replica.id and settings.get("durability", "commit") != "commit":
         raise UnsupportedError(
@@ -142,7 +142,7 @@ def _changed(
     fact = catalog.topic_fact(
         topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown, added_start=topic.added_start_offset
     )
-    return _appends(fact, *facts)
+    return catalog.appends_of([fact, *facts])
 
 
 def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple[int, catalog.Fact]:
@@ -158,8 +158,3 @@ def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple
 
 def _has_records(snapshot: Snapshot, topic: TopicState) -> bool:
     return any(snapshot.log_end_offset(one) > snapshot.log_start_offset(one) for one in topic.log_ids)
-
-
-def _appends(*facts: catalog.Fact) -> list[Append]:
-    firsts = range(0, len(facts), MAX_BATCH_RECORDS)
-    return [Append(CATALOG_LOG, catalog.batch_of(facts[first : first + MAX_BATCH_RECORDS])) for first in firsts]

@@ -639,12 +639,7 @@ class Committer:
                 self.leadership.confirm(end, group.chain)
                 group.durable = group.published = end
                 self._page.set_flushed(end, 0)
-        put = transaction.put
-        for key, value in group.rows:
-            if value is None:
-                transaction.delete(key)
-            else:
-                put(key, value)
+        index.put_rows(transaction, group.rows)
         for entries in group.keys:
             key_index.add(transaction, entries)
         if group.internal_rows:
@@ -652,7 +647,7 @@ class Committer:
             secondary.write(transaction, group.internal_rows)
         if self.publishes_at_once:
             group.published = end
-        put(
+        transaction.put(
             index.POSITIONS,
             _pack_positions(
                 end, group.chain, group.durable, group.published, group.failed, group.era,

@@ -460,7 +460,7 @@ class Engine:
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
-                    self.locks.write.holding(DEFAULT_TIMEOUT, self.index.write, checkpoint.set_covered, batches)
+                    self.write_index(checkpoint.set_covered, batches)
         except (KafkaliteError, OSError) as error:
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
 
@@ -616,6 +616,16 @@ class Engine:
         """Return a short read transaction on the index, under `reading`; raises `ClosedError`."""
         return self.index.snapshot()
 
+    def read_index(self, function: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """For `storage` only: return `function(transaction, *args)`, called in a short read transaction."""
+        with self.reading, self.snapshot() as transaction:
+            return function(transaction, *args)
+
+    def write_index(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """For `storage` only: `Index.write` under WRITE, for changes that append nothing to the journal."""
+        result: T = self.locks.write.holding(DEFAULT_TIMEOUT, self.index.write, change, *args)
+        return result
+
     # The catalog
 
     def topic(self, name: str) -> TopicState:
@@ -638,8 +648,7 @@ class Engine:
 
     def topic_names(self, first: str = "", limit: int | None = None) -> list[str]:
         """Return the names of the topics, in order from `first` on."""
-        with self.reading, self.snapshot() as transaction:
-            return catalog.topic_names(transaction, first, limit)
+        return self.read_index(catalog.topic_names, first, limit)
 
     def current(self, topic: TopicState) -> TopicState:
         """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its

@@ -156,8 +156,7 @@ class Flusher:
 
     def copy_position_to_index(self, deadline: Deadline) -> None:
         """Copy the flushed position into the index: the page is about to be deleted, and no append will follow."""
-        with self._index.reading, self._index.snapshot() as transaction:
-            has_all = index.read_positions(transaction).flushes == self._page.flush_count[0]
+        has_all = self._index.read(index.read_positions).flushes == self._page.flush_count[0]
         if not has_all:
             self._change(deadline, Positions.after, self._page.flushed())
 

@@ -11,7 +11,6 @@ from kafkalite import config
 from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.index import index, secondary
 from kafkalite.storage.snapshot import Snapshot
 
@@ -39,7 +38,7 @@ def alter(snapshot: Snapshot, group_id: str, changes: Mapping[str, Any]) -> list
         return []
     if not current and secondary.total(snapshot.lmdb_transaction, secondary.CONFIGURED_GROUPS) >= MAX_GROUPS:
         raise ConfigError(f"{MAX_GROUPS} groups have settings, which is the limit: delete those of unused groups")
-    return [Append(CATALOG_LOG, catalog.batch_of([(_key(group_id), [group_id, wanted] if wanted else None)]))]
+    return catalog.appends_of([(_key(group_id), [group_id, wanted] if wanted else None)])
 
 
 def duration_ms(policy: str) -> int:

@@ -84,26 +84,6 @@ def state_key(log_id: int, key: bytes) -> bytes:
     return index.STATE + log_id.to_bytes() + key
 
 
-def state(transaction: lmdb.Transaction, log_id: int, key: bytes) -> bytes | None:
-    """Return the last value of a key, published or not."""
-    return index.get(transaction, state_key(log_id, key))
-
-
-def states(
-    transaction: lmdb.Transaction, log_id: int, prefix: bytes, after: bytes = b""
-) -> Iterator[tuple[bytes, bytes]]:
-    """Yield keys that begin with `prefix` and are greater than `after`, and their last values, by key."""
-    table = state_key(log_id, b"")
-    for key, value in index.rows(transaction, table + prefix, table + max(prefix, after and after + b"\0")):
-        yield key[len(table) :], value
-
-
-def has_state(transaction: lmdb.Transaction, log_id: int, prefix: bytes = b"") -> bool:
-    """Return whether any key of a log that begins with `prefix` has a value."""
-    cursor, start = transaction.cursor(), state_key(log_id, prefix)
-    return cursor.set_range(start) and cursor.key()[: len(start)] == start
-
-
 def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
     """Return records as a batch of one of the logs 1 to 4."""
     if len(records) == 1:

@@ -481,8 +481,7 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
     try:
         if disk.path_size(place.index) < environment.map.used_bytes():
             return None  # touching the missing part would kill the process
-        with environment.reading, environment.snapshot() as transaction:
-            row = index.get(transaction, index.POSITIONS)
+        row = environment.read(index.get, index.POSITIONS)
     except (lmdb.Error, StoreFailedError):
         return None
     finally:
@@ -660,8 +659,7 @@ def _seal(place: Place, opened: Opened) -> bool:
     A single file may have been moved without its index. Then the files next to it belong to another store, and stay as
     they are.
     """
-    with opened.environment.reading, opened.environment.snapshot() as transaction:
-        positions = index.read_positions(transaction)
+    positions = opened.environment.read(index.read_positions)
     now = superblock.read_existing(opened.fd, str(place.path))
     if positions.durable < positions.tail or now.state is not SuperblockState.OPEN:
         return False  # its last flush failed, and was reported; or the index could not be updated

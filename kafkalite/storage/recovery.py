@@ -260,22 +260,16 @@ class Derivation:
         """For each log whose key index in the checkpoint still counts, the offset up to which its keys are indexed."""
         self.frame_count = 0
         self.start: JournalEnd | None = None
-        with target.reading, target.snapshot() as transaction:
-            is_checkpoint = index.get(transaction, index.POSITIONS) is not None
-            if is_checkpoint:
-                self._resume_from(transaction)
-        if is_checkpoint:
+        if target.read(index.get, index.POSITIONS) is not None:  # a checkpoint
+            target.read(self._resume_from)
             target.write(_delete_changing_rows)
 
     def _resume_from(self, transaction: lmdb.Transaction) -> None:
         """Load a checkpoint's rows."""
         positions = index.read_positions(transaction)
         self.start = JournalEnd(positions.tail, positions.chain)
-        for table in (index.BATCHES, index.LOGS):
-            log_id = index.next_log(transaction, table, 0)
-            while log_id is not None:
-                self.ends[log_id], self._latest[log_id] = index.log_end(transaction, log_id)
-                log_id = index.next_log(transaction, table, log_id + 1)
+        for log_id in index.logs_in(transaction, index.BATCHES, index.LOGS):
+            self.ends[log_id], self._latest[log_id] = index.log_end(transaction, log_id)
         for key, value in index.rows(transaction, index.PRODUCERS):
             _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
             self._producers[log_id, producer_id] = ProducerState.decode(value)

@@ -7,7 +7,6 @@ cannot reuse a page that a snapshot may still see.
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from operator import methodcaller
 
 import lmdb
 
@@ -186,16 +185,19 @@ class Snapshot:
     # The internal logs
 
     def state(self, log_id: int, key: bytes) -> bytes | None:
-        """Return the last value of a key in an internal log."""
-        return internal_logs.state(self.lmdb_transaction, log_id, key)
+        """Return the last value of a key in an internal log, published or not."""
+        return index.get(self.lmdb_transaction, internal_logs.state_key(log_id, key))
 
     def has_state(self, log_id: int, prefix: bytes) -> bool:
         """Return whether `states` would yield any key."""
-        return internal_logs.has_state(self.lmdb_transaction, log_id, prefix)
+        cursor, start = self.lmdb_transaction.cursor(), internal_logs.state_key(log_id, prefix)
+        return cursor.set_range(start) and cursor.key()[: len(start)] == start
 
     def states(self, log_id: int, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of an internal log that start with `prefix`, in order after `after`, with their values."""
-        return internal_logs.states(self.lmdb_transaction, log_id, prefix, after)
+        table, start = internal_logs.state_key(log_id, b""), max(prefix, after and after + b"\0")
+        for key, value in index.rows(self.lmdb_transaction, table + prefix, table + start):
+            yield key[len(table) :], value
 
     def state_keys(self, log_id: int, prefix: bytes, after: bytes = b"", limit: int | None = None) -> list[bytes]:
         """Return the first keys that `states` yields."""
@@ -261,7 +263,4 @@ class WritableSnapshot(Snapshot):
         self._set(MEMBERS + key, value)
 
     def _set(self, row: bytes, value: bytes | None) -> None:
-        if value is None:
-            self.write(methodcaller("delete", row))
-        else:
-            self.write(methodcaller("put", row, value))
+        self.write(lambda transaction: index.put_rows(transaction, [(row, value)]))

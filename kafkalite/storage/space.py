@@ -93,8 +93,7 @@ class Space:
         place, bound = self._locate(), self._bound()
         held = disk.path_size(place.reserve)
         free = _free_bytes(place) + held - sum(self._page.claims)
-        with self._index.reading, self._index.snapshot() as transaction:
-            state = secondary.total(transaction, secondary.STATE_BYTES)
+        state = self._index.read(secondary.total, secondary.STATE_BYTES)
         return Usage(bound, self._settings()["segment_bytes"], self.used_bytes() - held if bound else 0, free, state)
 
     def is_over(self) -> bool:

@@ -47,8 +47,7 @@ def collect_stats(engine: Engine) -> Stats:
     """Return the current statistics."""
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.visible_positions(transaction)
-        rows = index.rows(transaction, index.SEGMENTS)
-        sizes = {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
+        sizes = index.segment_sizes(transaction)
         topics, partitions = (secondary.total(transaction, key) for key in _TOTALS)
     lag_seconds, lag_bytes = upload_state.lag(engine.current_location(), engine.journal.store_id, positions.tail, sizes)
     free_bytes, size_bytes = _disk_space(engine.current_location().path)

@@ -10,7 +10,7 @@ PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
 VALUES = {"OFFSET_MAX", "BatchRow", "Positions", "ProducerState"}
 """What a snapshot returns, and therefore all that others may import from `storage.index.index`."""
-ENGINE_INTERNALS = {"index", "reading", "snapshot"}
+ENGINE_INTERNALS = {"index", "reading", "snapshot", "read_index", "write_index"}
 
 
 def uses_of_the_index(source: str) -> Iterator[str]:

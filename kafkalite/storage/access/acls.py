@@ -17,7 +17,7 @@ from kafkalite.common.acls import check_acl, sorted_acls
 from kafkalite.common.operation import Append, Priority
 from kafkalite.model import Acl
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG, Fact
+from kafkalite.storage.catalog import Fact
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
@@ -69,7 +69,7 @@ def clear_acls(engine: Engine) -> None:
 
     def decide(snapshot: Snapshot) -> list[Append]:
         facts: list[Fact] = [(_key(acl), None) for acl in read_acls(snapshot)]
-        return _appended([*facts, (RESTRICTED, None)]) if restriction(snapshot) else []
+        return catalog.appends_of([*facts, (RESTRICTED, None)]) if restriction(snapshot) else []
 
     engine.decide(decide, priority=Priority.FREEING)
 
@@ -103,8 +103,4 @@ def _exists(snapshot: Snapshot, key: tuple[str, bytes]) -> bool:
 
 
 def _changed(facts: list[Fact]) -> list[Append]:
-    return _appended([*facts, (RESTRICTED, disk.random_bytes(8))]) if facts else []
-
-
-def _appended(facts: list[Fact]) -> list[Append]:
-    return [Append(CATALOG_LOG, catalog.batch_of(facts))]
+    return catalog.appends_of([*facts, (RESTRICTED, disk.random_bytes(8))]) if facts else []

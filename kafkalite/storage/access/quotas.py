@@ -13,7 +13,6 @@ import msgpack
 from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
@@ -43,7 +42,7 @@ def alter_quotas(
         if wanted == found:
             return []
         key = "quota", hashlib.blake2b(msgpack.packb(entity), digest_size=16).digest()
-        return [Append(CATALOG_LOG, catalog.batch_of([(key, [entity, wanted] if wanted else None)]))]
+        return catalog.appends_of([(key, [entity, wanted] if wanted else None)])
 
     if not is_trial:
         engine.decide(decide, priority=Priority.FREEING)

@@ -18,7 +18,6 @@ from kafkalite.common.credentials import ITERATIONS, MECHANISMS, USER_NAME, chec
 from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
@@ -88,7 +87,7 @@ def change_user(engine: Engine, name: str, changes: Mapping[str, Credential | No
         if not wanted or any(each is None and mechanism not in found for mechanism, each in wanted.items()):
             raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.admin.users() lists the names")
         kept = {mechanism: each for mechanism, each in (found | wanted).items() if each is not None}
-        return [Append(CATALOG_LOG, catalog.batch_of([(("user", name), kept or None)]))]
+        return catalog.appends_of([(("user", name), kept or None)])
 
     engine.decide(decide, priority=Priority.FREEING)
 
@@ -106,8 +105,7 @@ def first_credentials(snapshot: Snapshot, count: int) -> list[dict[str, Credenti
 
 def credentials(engine: Engine, name: str) -> dict[str, Credential]:
     """Return a user's credentials by mechanism; empty if the user does not exist."""
-    with engine.reading, engine.snapshot() as transaction:
-        return _read(transaction, name)
+    return engine.read_index(_read, name)
 
 
 def _read(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:

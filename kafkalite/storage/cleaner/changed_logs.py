@@ -20,7 +20,7 @@ import lmdb
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import compaction, merging, retention, timestamps
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.ledger import key_of
 from kafkalite.system import disk
@@ -46,7 +46,7 @@ def update(engine: Engine, *, finishes_sweeps: bool = False) -> int:
         log_id = index.next_log(transaction, ledger.CHANGED, 0)
     step = _Update(engine, published, finishes_sweeps).step
     while log_id is not None:
-        log_id = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, step, log_id)
+        log_id = engine.write_index(step, log_id)
     return published
 
 
@@ -58,10 +58,8 @@ def sweep_keys(engine: Engine, log_ids: Iterable[int]) -> None:
         index.put_rows(transaction, ledger.mark(transaction, log_id))
 
     for log_id in log_ids:
-        with engine.reading, engine.snapshot() as transaction:
-            has_keys = key_index.has_rows(transaction, log_id)
-        if has_keys:
-            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, request, log_id)
+        if engine.read_index(key_index.has_rows, log_id):
+            engine.write_index(request, log_id)
     update(engine, finishes_sweeps=True)
 
 

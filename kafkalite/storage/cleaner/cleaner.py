@@ -182,7 +182,7 @@ class Cleaner:
     def _merge_some(self, engine: Engine) -> bool:
         """Merge for a while, and return whether there is more. At the end, free the space."""
         due = [(topic, log_id) for topic, logs in _due_logs(engine) for log_id in logs.values()]
-        if not (due := [(topic, log_id) for topic, log_id in due if _is_merge_due(engine, log_id, topic)]):
+        if not (due := [(topic, log_id) for topic, log_id in due if engine.read_index(merging.is_due, log_id, topic)]):
             return False
         deadline = clock.Deadline(MERGE_SECONDS)
         with self.locked(engine, 0):
@@ -255,7 +255,7 @@ class Cleaner:
                     self._clean(engine, Effort.REGULAR, 0, force=kind == FORCED)
                 pause_ms = max(MIN_RECLAIM_PAUSE_MS, 1000 * RECLAIM_PAUSE_FACTOR * (clock.monotonic() - started))
                 memo = msgpack.packb((clock.now_ms(), pause_ms, engine.positions().bytes))
-                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, [(kind, memo)])
+                engine.write_index(index.put_rows, [(kind, memo)])
 
     def replace_batches(self, engine: Engine, commit: Callable[[], T], needed: int) -> T:
         """Call a function that replaces batches, under CLEANER. If it finds the store full, clean and call it again."""
@@ -386,7 +386,7 @@ class Cleaner:
         self.cleaned_ms = started_ms
         if engine.positions().tail != last_tail:
             with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
-                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, self._record)
+                engine.write_index(self._record)
         if report.merged or is_purged:  # a purge has probably freed the segment in which the checkpoint ends
             engine.checkpoint_later(renews=is_purged)
         return report._replace(freed_bytes=freed)
@@ -432,7 +432,7 @@ class Cleaner:
         counted = changed_logs.update(engine, finishes_sweeps=True)
         if engine.index.bound:
             with contextlib.suppress(StoreFullError):
-                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, free_space.record_live_bytes, counted)
+                engine.write_index(free_space.record_live_bytes, counted)
         if space.freed:
             with contextlib.suppress(StoreFullError):
                 engine.locks.write.holding(DEFAULT_TIMEOUT, engine.space.refill)
@@ -547,11 +547,6 @@ def _due_reclaiming(snapshot: Snapshot, bound: int) -> bytes | None:
         if not 0 <= clock.now_ms() - ended_ms < pause_ms or grown > bound // RECLAIMS_PER_BOUND:
             return kind
     return None
-
-
-def _is_merge_due(engine: Engine, log_id: int, topic: TopicState) -> bool:
-    with engine.reading, engine.snapshot() as transaction:
-        return merging.is_due(transaction, log_id, topic)
 
 
 def _may_have_work(engine: Engine) -> bool:

@@ -59,7 +59,7 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.timestamps import of_records
 from kafkalite.storage.commit import Copy, Relocation
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
@@ -414,8 +414,7 @@ class _Log:
         self.removed = 0
         self._unreadable: KafkaliteError | None = None
         """The error that stopped the first pass, if a batch cannot be read."""
-        with engine.reading, engine.snapshot() as transaction:
-            self._clean_end, self._horizon_ms = index.cleaned(transaction, log_id)
+        self._clean_end, self._horizon_ms = engine.read_index(index.cleaned, log_id)
 
     def _rows(self, offset: int = 0) -> Iterator[BatchRow]:
         """Yield the batches that may be compacted, from an offset on."""
@@ -478,8 +477,7 @@ class _Log:
         return LogBatch(row, parse(view), view[HEADER_SIZE:])
 
     def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
-        with self._engine.reading, self._engine.snapshot() as transaction:
-            remembered = index.remembered_batches(transaction, self._id)
+        remembered = self._engine.read_index(index.remembered_batches, self._id)
         horizons = set[int]()
         for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
             found = self._batch(row)
@@ -500,8 +498,7 @@ class _Log:
 
     def _save_progress(self) -> None:
         engine = self._engine
-        with engine.reading, engine.snapshot() as transaction:
-            end = ledger.totals(transaction, self._id).end
+        end = engine.read_index(ledger.totals, self._id).end
         left = takewhile(lambda row: row.last_offset < end, published.forward(engine, self._id, self._clean_end))
         dirty = sum(row.length for row in left)
 
@@ -510,7 +507,7 @@ class _Log:
             ledger.set_totals(transaction, self._id, dirty=dirty)
             index.put_rows(transaction, ledger.mark(transaction, self._id))
 
-        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
+        engine.write_index(save)
 
 
 def _is_full(group: Sequence[Copy]) -> bool:

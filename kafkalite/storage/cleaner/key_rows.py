@@ -5,7 +5,6 @@ that exist. INDEXING keeps the cleaner from deleting those as the rows of a topi
 """
 
 from collections.abc import Callable
-from functools import partial
 from itertools import islice, product, starmap
 
 import lmdb
@@ -34,8 +33,8 @@ def build(
             return
         for prefix in starmap(ledger.key_of, product(TABLES, topic.log_ids)):  # the rows of an earlier index
             while rows := [(key, None) for key, _ in islice(published.table(engine, prefix), published.ROWS_PER_STEP)]:
-                engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, rows)
+                engine.write_index(index.put_rows, rows)
         builder = KeyIndexBuilder(engine.journal, topic.log_ids, partition_of)
-        while builder.step(engine.index, partial(engine.locks.write.holding, DEFAULT_TIMEOUT, engine.index.write)):
+        while builder.step(engine.index, engine.write_index):
             pass
         switch_on(builder.finish)

@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.commit import Trim
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -27,7 +26,7 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
         now = {log_id: index.log_bounds(transaction, log_id)[0] for log_id in starts}
         passed = sum(max(0, start - now[log_id]) for log_id, start in starts.items())
         facts = [catalog.start_fact(log_id, start) for log_id, start in starts.items() if start > now[log_id]]
-        return [Append(CATALOG_LOG, catalog.batch_of(facts))] if facts else []
+        return catalog.appends_of(facts)
 
     engine.commit(Trim(decide=decide, priority=Priority.FREEING))
     return passed

@@ -31,7 +31,7 @@ from kafkalite.noop import never
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.compaction import Merge, RetainedBatch, size_of
 from kafkalite.storage.commit import Copy, Relocation
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
@@ -106,7 +106,7 @@ def merge(
         checkpoint.add_replaced(transaction, count)
 
     if merged > totals.merged or totals.small:
-        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
+        engine.write_index(save)
     return count, is_stopped
 
 

@@ -12,7 +12,7 @@ from kafkalite.common.operation import Append, Priority
 from kafkalite.formats.codec.internal_records import NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.storage import internal_logs
 from kafkalite.storage.cleaner import published
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.journal import segment
 from kafkalite.storage.snapshot import Snapshot
@@ -51,7 +51,7 @@ def expire_producers(engine: Engine, oldest_ms: int) -> int:
     def renew(transaction: lmdb.Transaction, log_id: int) -> None:
         ledger.set_totals(transaction, log_id, seen=(index.log_end(transaction, log_id)[0], clock.now_ms()))
 
-    count, write = 0, partial(engine.locks.write.holding, DEFAULT_TIMEOUT, engine.index.write)
+    count = 0
     for log_id, rows in groupby(published.table(engine, index.PRODUCERS), lambda row: int.from_bytes(row[0][1:5])):
         while keys := [key for key, _ in islice(rows, ROWS_PER_STEP)]:
             count += len(keys)
@@ -59,9 +59,9 @@ def expire_producers(engine: Engine, oldest_ms: int) -> int:
                 idle = [key for key in keys if is_idle(transaction, key)]
                 seen_ms = ledger.totals(transaction, log_id).seen[1]
             if idle:
-                write(forget, idle)
+                engine.write_index(forget, idle)
         if seen_ms <= max(oldest_ms, 0):
-            write(renew, log_id)
+            engine.write_index(renew, log_id)
     return count
 
 
@@ -105,11 +105,7 @@ def expire_transactional_ids(engine: Engine, oldest_ms: int) -> int:
 
     def forget(keys: Sequence[bytes], snapshot: Snapshot) -> Sequence[Append]:
         """Return the tombstones. Runs under WRITE, so that none of the ids can be claimed concurrently."""
-        idle = [
-            key
-            for key in keys
-            if is_idle(key, internal_logs.state(snapshot.lmdb_transaction, internal_logs.TRANSACTION_LOG, key))
-        ]
+        idle = [key for key in keys if is_idle(key, snapshot.state(internal_logs.TRANSACTION_LOG, key))]
         records = internal_logs.batch_of([(key, None) for key in idle])
         return [Append(internal_logs.TRANSACTION_LOG, records)] if idle else []
 

@@ -36,8 +36,7 @@ def owned(engine: Engine, log_ids: Iterable[int]) -> Iterator[tuple[TopicState, 
     topic = None
     for log_id in log_ids:
         if topic is None or not topic.has_log(log_id):
-            with engine.reading, engine.snapshot() as transaction:
-                topic = ledger.owner(transaction, log_id)
+            topic = engine.read_index(ledger.owner, log_id)
         if topic is not None:
             yield topic, log_id
 

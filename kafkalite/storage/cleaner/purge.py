@@ -28,13 +28,13 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.common.operation import Priority
 from kafkalite.errors import CorruptRecordError, StoreBusyError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, native
 from kafkalite.log import rarely
 from kafkalite.model import Progress
 from kafkalite.storage import catalog
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
+from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.copy.backup import remove_staging
@@ -98,7 +98,7 @@ class Purge:
         if engine.replica.id:
             with locked():
                 fact = FACT, max(end, progress_of(engine)[0])  # a later purge may have overtaken this one
-                engine.decide(lambda _: [Append(CATALOG_LOG, catalog.batch_of([fact]))], priority=Priority.FREEING)
+                engine.decide(lambda _: catalog.appends_of([fact]), priority=Priority.FREEING)
         deadline = Deadline(PATIENCE_SECONDS)
         while True:
             with locked():
@@ -199,9 +199,7 @@ class Purge:
             disk.flush_directory(place.path.parent)
         disk.flush_directory(place.directory)
         if engine.replica.id and not dead:
-            engine.locks.write.holding(
-                DEFAULT_TIMEOUT, engine.index.write, index.put_rows, [(PURGED, msgpack.packb(end))]
-            )
+            engine.write_index(index.put_rows, [(PURGED, msgpack.packb(end))])
         return True
 
     def _erase_leftovers(self) -> None:

@@ -178,7 +178,7 @@ def roll(engine: Engine) -> int:
 
     def decide(snapshot: Snapshot) -> list[Append]:
         next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
-        return [Append(CATALOG_LOG, catalog.batch_of([(("next_log",), next_log)]))]
+        return catalog.appends_of([(("next_log",), next_log)])
 
     engine.allocator.prepare_smallest()
     end = segment.number_of(engine.commit(Rewrite(decide, rolls=True)).end)
@@ -265,7 +265,7 @@ def free_segments(engine: Engine, *, is_short: bool = False, evicts: bool = Fals
     space = space._replace(can_evict=bool(retained or postponed))
     if is_complete and not space.can_evict and not space.blocked:
         with contextlib.suppress(StoreFullError):
-            engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, record_nothing_to_free)
+            engine.write_index(record_nothing_to_free)
     return space
 
 
@@ -298,7 +298,7 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
         disk.step("index commit")
 
     for first in range(0, len(keys), ROWS_PER_STEP):
-        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, delete_some, first)
+        engine.write_index(delete_some, first)
 
 
 # Relocation
@@ -346,7 +346,7 @@ def merge_segments(engine: Engine, wanted: float, problems: list[str]) -> Iterat
         examined = number
     if examined > first:
         rows = [(ledger.MERGED, msgpack.packb(examined))]
-        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, index.put_rows, rows)
+        engine.write_index(index.put_rows, rows)
 
 
 def relocate(engine: Engine, live: Mapping[int, int]) -> bool:
@@ -410,8 +410,7 @@ def _state_tables(log_id: int) -> Sequence[bytes]:
 
 
 def _totals(engine: Engine, log_id: int) -> ledger.LogTotals:
-    with engine.reading, engine.snapshot() as transaction:
-        return ledger.totals(transaction, log_id)
+    return engine.read_index(ledger.totals, log_id)
 
 
 def record_sizes(engine: Engine, log_id: int) -> list[int]:
@@ -463,7 +462,7 @@ def _state_size(engine: Engine, log_id: int) -> int:
     sizes = record_sizes(engine, log_id)
     if len(sizes) > SMALL_STATE_ROWS:
         save = partial(ledger.set_totals, log_id=log_id, state=(sum(sizes), known.end + len(sizes) // 8))
-        engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, save)
+        engine.write_index(save)
     return sum(sizes)
 
 

@@ -18,7 +18,7 @@ from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import batch_reads
 from kafkalite.storage.cleaner import published
-from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
+from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import NO_TIMESTAMP, BatchRow
 from kafkalite.storage.journal.journal import Journal
@@ -114,7 +114,7 @@ def _lower(engine: Engine, log_id: int) -> None:
     offset, end = max_timestamp(engine, log_id)[1], index.OFFSET_MAX
     while offset is not None:
         appended, end = end, engine.read(Snapshot.log_end_offset, log_id)
-        offset = engine.locks.write.holding(DEFAULT_TIMEOUT, engine.index.write, step, offset, appended)
+        offset = engine.write_index(step, offset, appended)
 
 
 def is_valid(transaction: lmdb.Transaction, journal: Journal, log_id: int, offset: int) -> bool:

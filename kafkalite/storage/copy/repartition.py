@@ -20,7 +20,6 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from heapq import merge
 from itertools import pairwise
 from operator import attrgetter
@@ -68,7 +67,6 @@ from kafkalite.model import Progress
 from kafkalite.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.allocator import Effort
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published, segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.commit import InternalWrite
@@ -160,7 +158,7 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
             for rows in _scheduled(engine, old):
                 copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
                 engine.commit(InternalWrite(delayed.appends_of(copies), priority=Priority.COPYING))
-            switch = [*_column_types(engine, old, new, sql), Append(CATALOG_LOG, catalog.batch_of([fact]))]
+            switch = [*_column_types(engine, old, new, sql), *catalog.appends_of([fact])]
             engine.commit(InternalWrite((), lambda now: [*groups.move(now, new), *switch], Priority.DRAINING))
             engine.flush()
         finally:
@@ -334,8 +332,7 @@ def _allocate_logs(engine: Engine, old: TopicState, partitions: int, start: int)
     """Allocate logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
     first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
     facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
-    appends = [Append(CATALOG_LOG, catalog.batch_of(some)) for some in _chunks(facts)]
-    engine.commit(InternalWrite(appends, priority=Priority.COPYING))
+    engine.commit(InternalWrite(catalog.appends_of(facts), priority=Priority.COPYING))
     added_start = start if partitions < old.partition_count else old.added_start_offset
     fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides, added_start=added_start)
     return TopicState(old.name, fact[1], -1), fact
@@ -423,7 +420,7 @@ def _copy_records(target: _Target, sources: Sequence[_Source], progress: Progres
 def _build_key_index(engine: Engine, topic: TopicState) -> None:
     if topic.settings["key_index"]:
         builder = key_index.KeyIndexBuilder(engine.journal, topic.log_ids)
-        while builder.step(engine.index, partial(engine.locks.write.holding, DEFAULT_TIMEOUT, engine.index.write)):
+        while builder.step(engine.index, engine.write_index):
             pass
 
 

@@ -56,8 +56,7 @@ def durable_end(engine: Engine) -> JournalEnd:
 
 def used_bytes(engine: Engine) -> int:
     """Return the size of the segments that are in use."""
-    with engine.reading, engine.snapshot() as transaction:
-        return sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in index.rows(transaction, index.SEGMENTS))
+    return sum(engine.read_index(index.segment_sizes).values())
 
 
 def all_spans(retained: RetainedJournal, end: JournalEnd) -> list[JournalSpan]:

@@ -424,6 +424,11 @@ class Index:
             except lmdb.Error as error:
                 self.enlarge_or_raise(error)
 
+    def read(self, function: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """Return `function(transaction, *args)`, called in a short read transaction."""
+        with self.reading, self.snapshot() as transaction:
+            return function(transaction, *args)
+
     def snapshot(self) -> lmdb.Transaction:
         """Return a read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still
         see.
@@ -643,6 +648,20 @@ def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | 
         return None
     key, _ = next(rows(transaction, table, table + log_id.to_bytes(4, "big")), (None, b""))
     return None if key is None else int.from_bytes(key[1:5], "big")
+
+
+def logs_in(transaction: lmdb.Transaction, *tables: bytes) -> Iterator[int]:
+    """Yield, for each table, the ids of the logs that have rows in it. The caller may change rows meanwhile."""
+    for table in tables:
+        log_id = next_log(transaction, table, 0)
+        while log_id is not None:
+            yield log_id
+            log_id = next_log(transaction, table, log_id + 1)
+
+
+def segment_sizes(transaction: lmdb.Transaction) -> dict[int, int]:
+    """Return the size of each segment by its number."""
+    return {SEGMENT_KEY.unpack(key)[1]: SEGMENT_ROW.unpack(value)[0] for key, value in rows(transaction, SEGMENTS)}
 
 
 def set_timestamp(transaction: lmdb.Transaction, log_id: int, row: BatchRow, latest: int) -> None:

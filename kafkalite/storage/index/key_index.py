@@ -310,8 +310,7 @@ class KeyIndexBuilder:
 
         The batches are decoded before that. If the cleaner has replaced one since, the next step repeats this one.
         """
-        with target.reading, target.snapshot() as transaction:
-            found, has_more = self._find(transaction, self._partition, self._next, max_records or STEP_RECORDS)
+        found, has_more = target.read(self._find, self._partition, self._next, max_records or STEP_RECORDS)
         if found and not write(self._add, found, self._entries(found)):
             return True
         for partition, rows in found.items():
@@ -405,20 +404,16 @@ def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> 
     offset; rows of other logs do not count.
     """
     target.write(_delete_others, starts)
-    with target.reading, target.snapshot() as transaction:
-        builder = KeyIndexBuilder(journal, sorted(log_ids(transaction)), starts=starts)
+    builder = KeyIndexBuilder(journal, sorted(target.read(log_ids)), starts=starts)
     while builder.step(target, target.write, DERIVE_RECORDS):
         pass
 
 
 def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None:
     """Delete the rows of all logs but these."""
-    for table in TABLES:
-        log_id = index.next_log(transaction, table, 0)
-        while log_id is not None:
-            if log_id not in kept:
-                delete_log_rows(transaction, log_id)
-            log_id = index.next_log(transaction, table, log_id + 1)
+    for log_id in index.logs_in(transaction, *TABLES):
+        if log_id not in kept:
+            delete_log_rows(transaction, log_id)
 
 
 def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = do_nothing) -> None:

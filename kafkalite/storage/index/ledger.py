@@ -139,11 +139,8 @@ def mark_affected(transaction: lmdb.Transaction, facts: Rows) -> None:
 
 def mark_all(transaction: lmdb.Transaction) -> None:
     """Mark every log that has rows."""
-    for table in LOG_TABLES:
-        log_id = index.next_log(transaction, table, 0)
-        while log_id is not None:
-            transaction.put(key_of(CHANGED, log_id), b"")
-            log_id = index.next_log(transaction, table, log_id + 1)
+    for log_id in index.logs_in(transaction, *LOG_TABLES):
+        transaction.put(key_of(CHANGED, log_id), b"")
 
 
 # Counting

@@ -49,8 +49,7 @@ class StaleRows:
         self._logs = _Logs(logs)
         self._with_key_index = _Logs(indexed)
         self._transaction = transaction
-        segments = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in index.rows(transaction, index.SEGMENTS)]
-        self._newest_segment = position_of(max(segments, default=0), 0)
+        self._newest_segment = position_of(max(index.segment_sizes(transaction), default=0), 0)
         self.starts = {
             index.LOG_KEY.unpack(key)[1]: index.LOG_ROW.unpack(value)[0]
             for key, value in index.rows(transaction, index.LOGS)

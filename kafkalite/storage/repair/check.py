@@ -386,8 +386,7 @@ class _Comparison:
         has_removals = log_id in self._reading.copied or index.log_bounds(derived, log_id)[0]
         if actual._replace(max_timestamp=row.max_timestamp) != row or (actual > row and not has_removals):
             return key, value
-        with self._environment.reading, self._environment.snapshot() as transaction:
-            is_valid = timestamps.is_valid(transaction, self._journal, log_id, row.last_offset)
+        is_valid = self._environment.read(timestamps.is_valid, self._journal, log_id, row.last_offset)
         return key, other if is_valid else value
 
     def _compare(self, table: bytes, actual: Iterator[Row]) -> None:

@@ -11,6 +11,7 @@ from kafkalite import (
 )
 from kafkalite.api.store import engine_of
 from kafkalite.storage import internal_logs
+from kafkalite.storage.index import index
 from tests.default.api.test_consumer_group import store, topic
 from tests.default.local.groups.kit import Store, next_offset, offsets, when_it_waits
 
@@ -38,5 +39,5 @@ def test_ten_thousand_batches_of_one_record(store: Store) -> None:
             values[record.partition].append(int(record.value))
         assert values == {0: list(range(0, 10_000, 2)), 1: list(range(1, 10_000, 2))}
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
-        assert len(list(internal_logs.states(transaction, internal_logs.OFFSETS_LOG, b""))) < 10
+        assert len(list(index.rows(transaction, internal_logs.state_key(internal_logs.OFFSETS_LOG, b"")))) < 10
     assert next_offset(store) == 5_000

@@ -16,6 +16,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.group_records import ConsumerGroupPartitionMetadata
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import internal_logs
+from kafkalite.storage.index import index
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from tests.conftest import OpenStore
 from tests.default.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Group, Store, filled, next_offset
@@ -156,7 +157,7 @@ def test_a_deleted_group_remembers_nothing(store: Store) -> None:
     store.admin.delete_group("g")
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         key = ConsumerGroupPartitionMetadata.key_of(group_id="g")
-        assert internal_logs.state(transaction, OFFSETS_LOG, key) is None
+        assert index.get(transaction, internal_logs.state_key(OFFSETS_LOG, key)) is None
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
         assert group.position() == {FIRST: 2, SECOND: 1}
 

@@ -140,7 +140,7 @@ def test_consumer_group_with_members_is_refused_and_an_empty_one_changes_its_typ
     put((member.key(), None))
     assert len(drained(store, jobs)) == 10
     with engine.reading, engine.snapshot() as transaction:
-        assert internal_logs.state(transaction, internal_logs.OFFSETS_LOG, state.key()) is None
+        assert index.get(transaction, internal_logs.state_key(internal_logs.OFFSETS_LOG, state.key())) is None
 
 
 def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -163,7 +163,7 @@ def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs
         with pytest.raises(error, match="share group"):
             drained(store, jobs)
         with engine.reading, engine.snapshot() as transaction:
-            assert internal_logs.state(transaction, internal_logs.SHARE_LOG, key) == value
+            assert index.get(transaction, internal_logs.state_key(internal_logs.SHARE_LOG, key)) == value
     engine.append([Append(internal_logs.SHARE_LOG, internal_logs.batch_of([(key, None)]))])
 
 
