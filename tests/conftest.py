@@ -278,7 +278,7 @@ def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 @pytest.fixture
 def engine(path: Path) -> Iterator[Engine]:
     """An engine on a new store, without the background thread's help: it prepares no segment by itself."""
-    found = open_engine(path, create=True, read_only=False, durability=None, settings={})
+    found = open_engine(path, create=True)
     found.allocator.is_preparing = True
     yield found
     found.check_open()

@@ -56,10 +56,7 @@ def open_local(
 ) -> "LocalBackend":
     """Open the store at a path. With None, create a private one that is deleted when it is closed."""
     path = _private_directory() if target is None else target
-    others = {name: value for name, value in settings.items() if name != "durability"}
-    engine = open_engine(
-        path, create=create, read_only=read_only, durability=settings.get("durability"), settings=others
-    )
+    engine = open_engine(path, create=create, read_only=read_only, **settings)
     try:
         if not read_only:
             start_cleaner(engine)

@@ -4,7 +4,6 @@ A follower never reads what it has written, so damage would otherwise stay unnot
 pass runs at full speed, and so does one after `verify_now`. All others are throttled.
 """
 
-import contextlib
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -86,10 +85,7 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
     Raises:
         CorruptRecordError: The journal is damaged.
     """
-    store_id = engine.journal.store_id
-    with contextlib.closing(
-        Journal(engine.current_location().segments(store_id), store_id)
-    ) as journal:  # no file is cached
+    with engine.current_location().journal(engine.journal.store_id) as journal:  # no file is cached
         parts = partial(current_parts, engine.positions, engine.journal)
         for part in parts():
             try:

@@ -738,12 +738,7 @@ class Engine:
 
 
 def open_engine(
-    target: str | os.PathLike[str],
-    *,
-    create: bool,
-    read_only: bool,
-    durability: str | None,
-    settings: Mapping[str, Any],
+    target: str | os.PathLike[str], *, create: bool = False, read_only: bool = False, **settings: Any
 ) -> Engine:
     """Return this process's engine of the store at `target`, opened if necessary. The caller counts as one user.
 
@@ -751,11 +746,10 @@ def open_engine(
     """
     lifecycle.notice_fork()
     place = locate(target)
-    wanted = dict(settings) | ({"durability": durability} if durability is not None else {})
     with _registry():
         engine = _find_open_engine(place)
         if engine is None:
-            opened = opening.open_store(place, create=create, read_only=read_only, settings=wanted)
+            opened = opening.open_store(place, create=create, read_only=read_only, settings=settings)
             try:
                 engine = Engine(place, opened)
             except BaseException:
@@ -767,7 +761,7 @@ def open_engine(
         engine.flush_leftovers()
         if not engine.is_read_only and engine.wakeup.page.is_full[0]:
             engine.allocator.restore_reserve()
-        _compare_settings(engine, wanted)
+        _compare_settings(engine, settings)
     except BaseException:
         engine.close()
         raise

@@ -50,7 +50,6 @@ from kafkalite.storage.journal.journal import Journal, valid_frames
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.recovery import Recovered
 from kafkalite.system import clock, disk, member_file, permissions, shared_page
 from kafkalite.system.locks import RECOVER, Locks, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
@@ -75,7 +74,10 @@ class Opened(NamedTuple):
     page: SharedPage
     run: Path | None
     superblock: Superblock
-    is_read_only: bool
+
+    @property
+    def is_read_only(self) -> bool:
+        return self.run is None
 
 
 def open_store(
@@ -161,7 +163,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
                 raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
             found = _create(place, fd, settings)
             place.correct_access(access)
-        for derived in (place.index, place.index_lock, place.checkpoint, place.reserve):
+        for derived in place.index_files:
             if permissions.is_foreign(derived, access):  # only its owner could correct it
                 with contextlib.suppress(StorePermissionError):
                     disk.unlink(derived)
@@ -183,16 +185,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
         locks.open.release()
         raise
     locks.open.share()
-    return Opened(
-        fd,
-        locks,
-        environment,
-        journal,
-        page,
-        place.run,
-        opened,
-        is_read_only=False,
-    )
+    return Opened(fd, locks, environment, journal, page, place.run, opened)
 
 
 def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Opened:
@@ -211,8 +204,7 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
                 f"{place.path} is open in a process whose release of kafkalite has index schema {found.index_schema}, "
                 f"but this one has {index.SCHEMA}: close it in all processes, and use one release for all of them"
             )
-        identity = disk.path_identity(place.index)
-        if identity is None or identity[1] != found.index_inode:
+        if not found.index_inode or _inode(place.index) != found.index_inode:
             raise _replaced(place.index)
         if found.state is SuperblockState.FAILED:
             raise StoreFailedError(
@@ -232,16 +224,7 @@ def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Open
     except BaseException:
         locks.open.release()
         raise
-    return Opened(
-        fd,
-        locks,
-        environment,
-        journal,
-        page,
-        place.run,
-        found,
-        is_read_only=False,
-    )
+    return Opened(fd, locks, environment, journal, page, place.run, found)
 
 
 def _open_journal(place: Place, fd: int, found: Superblock, page: SharedPage) -> Journal:
@@ -405,12 +388,7 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
 
 def _remove_index(place: Place) -> None:
     """Delete an index that is not trusted, unopened, with its lock file."""
-    for path in (
-        place.index,
-        place.index_lock,
-        place.new_index,
-        place.new_index.with_name(place.new_index.name + "-lock"),
-    ):
+    for path in (place.index, place.index_lock, place.new_index, place.new_index_lock):
         disk.unlink(path)
 
 
@@ -455,13 +433,9 @@ def _is_journal_ahead(place: Place, found: Superblock, tail: int, chain: int) ->
 
     Then the index is an older one. A killed process may also leave frames there, but none of them says so.
     """
-    journal = Journal(place.segments(found.store_id), found.store_id)
-    try:
+    with place.journal(found.store_id) as journal, contextlib.suppress(CorruptRecordError):  # its reader reports that
         return any(later.durable > tail for later in journal.frames(tail, chain))
-    except CorruptRecordError:  # the reader of the segment will report it
-        return False
-    finally:
-        journal.close()
+    return False
 
 
 def _digest(path: Path) -> int:
@@ -505,11 +479,11 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
         disk.unlink(place.new_index)
         raise
     finally:
-        disk.unlink(place.new_index.with_name(place.new_index.name + "-lock"))
+        disk.unlink(place.new_index_lock)
     permissions.apply_access(place.new_index, place.access())
     disk.rename(place.new_index, place.index)
     disk.flush_directory(place.directory)
-    return found._replace(era=recovered.positions.era, era_segment=recovered.era_segment)
+    return recovered
 
 
 def rebuild_sealed(place: Place) -> None:
@@ -532,7 +506,7 @@ def _was_power_lost(place: Place, fd: int, found: Superblock) -> bool:
     return found.state is SuperblockState.OPEN and not is_same and disk.path_size(place.index) > 0
 
 
-def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None:
+def _resume_from_checkpoint(place: Place, found: Superblock) -> Superblock | None:
     """Recover from the checkpoint and the journal after it; None if that is impossible."""
     try:
         if checkpoint.restore(place):
@@ -543,16 +517,9 @@ def _resume_from_checkpoint(place: Place, found: Superblock) -> Recovered | None
     return None
 
 
-def _derive(place: Place, found: Superblock) -> Recovered:
-    sealed_at = JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
-    with contextlib.closing(Journal(place.segments(found.store_id), found.store_id)) as journal:
-        if found.copy:
-            return recovery.rebuild_replica(
-                journal, place.new_index, era_segment=found.era_segment, sealed_at=sealed_at
-            )
-        return recovery.rebuild(
-            journal, place.new_index, era=found.era, era_segment=found.era_segment, sealed_at=sealed_at
-        )
+def _derive(place: Place, found: Superblock) -> Superblock:
+    with place.journal(found.store_id) as journal:
+        return recovery.rebuild(journal, place.new_index, found)
 
 
 def _open_unwritable(place: Place, fd: int) -> Opened:
@@ -565,9 +532,7 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     environment = Index(place.index, read_only=True) if is_trusted(place, fd, found) else _private_index(place, found)
     environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, found))
     page = SharedPage(None)
-    return Opened(
-        fd, Locks(fd), environment, _open_journal(place, fd, found, page), page, None, found, is_read_only=True
-    )
+    return Opened(fd, Locks(fd), environment, _open_journal(place, fd, found, page), page, None, found)
 
 
 def _private_index(place: Place, found: Superblock) -> Index:
@@ -581,7 +546,7 @@ def _private_index(place: Place, found: Superblock) -> Index:
     private = place._replace(index=directory / "index")
     try:
         _derive(private, found._replace(copy=1))  # as for a replica, which leaves the journal as it is
-        disk.unlink(Path(f"{private.new_index}-lock"))  # py-lmdb would remember its inode, which the system reuses
+        disk.unlink(private.new_index_lock)  # py-lmdb would remember its inode, which the system reuses
         return Index(private.new_index, read_only=True)
     finally:
         disk.remove_files(directory)

@@ -31,7 +31,7 @@ before the store is closed, the header still connects, and only the seal shows t
 
 import contextlib
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
@@ -40,7 +40,7 @@ from typing import Final, NamedTuple
 import lmdb
 
 from kafkalite.errors import CorruptRecordError
-from kafkalite.formats.records.envelope import Envelope, SealedBatch
+from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, SealedBatch, sealed
 from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
@@ -52,6 +52,7 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Extent, Header, JournalEnd
+from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 
 ROWS_PER_TRANSACTION: Final = 20_000
 BYTES_PER_TRANSACTION: Final = 16 << 20
@@ -287,6 +288,7 @@ class Derivation:
         if found.flags & frame.RELOCATED:
             self._rows[key] = BatchRow(0, found.position, found.length, envelope.max_timestamp, is_copy=True).encode()
             self._replace(found.log_id, envelope, found.position)
+            self._track_producer(found, envelope, state_with_copy)
         else:
             latest = max(self._latest.get(found.log_id, index.NO_TIMESTAMP), envelope.max_timestamp)
             self._rows[key] = index.BATCH_ROW.pack(found.position, found.length, latest)
@@ -302,9 +304,7 @@ class Derivation:
             raise _gap(log_id, end, envelope.base_offset, found.position)
         self._check_continues(log_id, end, envelope, found.position)
         self._latest[log_id] = latest
-        key = (log_id, envelope.producer_id)
-        if key[1] >= 0 and (state := next_state(self._producers.get(key), sealed(envelope), envelope.base_offset)):
-            self._producers[key] = state
+        self._track_producer(found, envelope, next_state)
         if log_id == CATALOG_LOG:
             self._catalog.append((envelope.base_offset, internal_logs.rows(CATALOG_LOG, found.batch)))
         elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
@@ -313,6 +313,12 @@ class Derivation:
             offset = envelope.base_offset.to_bytes(8)
             self._rows.update((_OFFSETS + key[1:], None if value is None else offset) for key, value in rows)
             self._state_bytes += found.length
+
+    def _track_producer(self, found: Frame, envelope: Envelope, advance: Callable[..., ProducerState | None]) -> None:
+        if envelope.producer_id >= 0:
+            key = found.log_id, envelope.producer_id
+            if state := advance(self._producers.get(key), without_payload(envelope, found), envelope.base_offset):
+                self._producers[key] = state
 
     def _check_continues(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
         if envelope.base_offset > end:
@@ -329,9 +335,6 @@ class Derivation:
         _fill(self._missing.get(log_id, []), first, end)
         if envelope.count < end - first:  # without some records, perhaps a key's last one
             self.indexed.pop(log_id, None)
-        key = (log_id, envelope.producer_id)
-        if key[1] >= 0 and (state := state_with_copy(self._producers.get(key), sealed(envelope), first)):
-            self._producers[key] = state
 
     def finish(self, headers: Sequence[Header]) -> None:
         """Write the tables that are complete only at the end: segments, producers, and the catalog in its log's
@@ -458,84 +461,59 @@ def _put_all(transaction: lmdb.Transaction, rows: Mapping[bytes, bytes | None]) 
         transaction.delete(key)
 
 
-def sealed(envelope: Envelope) -> SealedBatch:
-    """Return the fields of a journal batch that the producers table needs."""
-    return SealedBatch(
-        envelope.magic,
-        envelope.checksum,
-        envelope.attributes.to_bytes(2, signed=True),
-        b"",
-        0,
-        envelope.count,
-        envelope.last_offset_delta,
-        envelope.max_timestamp,
-        envelope.producer_id,
-        envelope.producer_epoch,
-        envelope.base_sequence,
-    )
+def without_payload(envelope: Envelope, found: Frame) -> SealedBatch:
+    """Return what the producers table needs of a batch, without the cost of hashing its payload."""
+    return sealed(envelope, found.batch[:HEADER_SIZE])
 
 
-class Recovered(NamedTuple):
-    """The result of a rebuild."""
-
-    positions: Positions
-    era_segment: int
+def sealed_end(found: Superblock) -> JournalEnd | None:
+    """Return where the journal ends, if the store was closed cleanly."""
+    return JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
 
 
-def rebuild(journal: Journal, target: Path, *, era: int, era_segment: int, sealed_at: JournalEnd | None) -> Recovered:
-    """Build the index at `target` from the journal, and begin the next era. No other process has the store open.
+def rebuild(journal: Journal, target: Path, found: Superblock) -> Superblock:
+    """Build the index at `target` from the journal, and begin the next era. Return the superblock with that era.
 
-    `target` is absent, or a checkpoint: then only the journal after it is read.
+    No other process has the store open. `target` is absent, or a checkpoint: then only the journal after it is read.
+
+    A replica starts no new era, because only leader elections assign epochs. Its index ends where the frames say that
+    the journal was published, and `storage.replica.follower` continues from there.
 
     Raises `CorruptRecordError` if acknowledged records are damaged, before it changes anything.
     """
-    path = find_path(journal, era_segment, sealed_at)
+    end = sealed_end(found)
+    path = find_path(journal, found.era_segment, end)
     with contextlib.closing(Index(target, create=True)) as built:
         derivation = Derivation(built)
-        scan = JournalScan(journal, path, sealed_at, derivation.start)
-        _derive_scanned(scan, derivation, built, journal)
-        header = _begin_era(journal, scan, max(era, path.headers[-1].era) + 1)
-        derivation.begin(header)
-        positions = derivation.positions(header, JournalEnd(header.start, header.checksum))
-        derivation.write(positions)
+        if found.copy:
+            end = end or _published_end(journal, path, derivation.start)
+            path = SegmentPath([one for one in path.headers if one.number <= segment.number_of(end.position)], ())
+        scan = JournalScan(journal, path, end, derivation.start)
+        for one in scan.frames():
+            derivation.add(one)
+        if scan.pending_start:
+            raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
+        derivation.finish([entered for entered, _ in scan.entered])
+        key_index.derive(built, journal, derivation.indexed)
+        header, end = path.headers[-1], scan.end
+        if not found.copy:
+            header = _begin_era(journal, scan, max(found.era, header.era) + 1)
+            derivation.begin(header)
+            end = JournalEnd(header.start, header.checksum)
+        derivation.write(derivation.positions(header, end))
         built.sync()
-    return Recovered(positions, header.number)
+    return found._replace(era=header.era, era_segment=found.era_segment if found.copy else header.number)
 
 
-def rebuild_replica(journal: Journal, target: Path, *, era_segment: int, sealed_at: JournalEnd | None) -> Recovered:
-    """Like `rebuild`, for a replica. It starts no new era, because only leader elections assign epochs.
-
-    The index ends where the frames say that the journal was published. `storage.replica.follower` continues from there.
-    """
-    path = find_path(journal, era_segment, sealed_at)
-    with contextlib.closing(Index(target, create=True)) as built:
-        derivation = Derivation(built)
-        end = sealed_at
-        if end is None:
-            scan = JournalScan(journal, path, None, derivation.start)
-            for _ in scan.frames():
-                pass
-            durable = scan.durable or path.headers[0].start  # a store that was never written to has no frames
-            chain = journal.chain_at(durable, *scan.end)
-            assert chain is not None, "every witnessed position is the end of a commit"
-            end = JournalEnd(durable, chain)
-        headers = [header for header in path.headers if header.number <= segment.number_of(end.position)]
-        scan = JournalScan(journal, SegmentPath(headers, ()), end, derivation.start)
-        _derive_scanned(scan, derivation, built, journal)
-        positions = derivation.positions(headers[-1], end)
-        derivation.write(positions)
-        built.sync()
-    return Recovered(positions, era_segment)
-
-
-def _derive_scanned(scan: JournalScan, derivation: Derivation, built: Index, journal: Journal) -> None:
-    """Index all frames of a scan, and their keys."""
-    for found in scan.frames():
-        derivation.add(found)
-    if scan.pending_start:
-        raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
-    derivation.finish([entered for entered, _ in scan.entered])
-    key_index.derive(built, journal, derivation.indexed)
+def _published_end(journal: Journal, path: SegmentPath, start: JournalEnd | None) -> JournalEnd:
+    """Return the end of the last commit that a later frame of a replica proves to be published."""
+    scan = JournalScan(journal, path, None, start)
+    for _ in scan.frames():
+        pass
+    durable = scan.durable or path.headers[0].start  # a store that was never written to has no frames
+    chain = journal.chain_at(durable, *scan.end)
+    assert chain is not None, "every witnessed position is the end of a commit"
+    return JournalEnd(durable, chain)
 
 
 def derive_first(journal: Journal, target: Path, header: Header, end: JournalEnd) -> None:

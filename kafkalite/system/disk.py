@@ -251,6 +251,12 @@ def read(fd: int, size: int, position: int) -> bytes:
         return b"".join(parts)
 
 
+def read_file(path: Path, size: int, position: int = 0) -> bytes:
+    """Like `read`, for a file that is not open."""
+    with opened(path, write=False) as fd:
+        return read(fd, size, position)
+
+
 def flush(fd: int) -> None:
     """Flush the file's data, and the metadata needed to read it, to disk. Raises `OSError` on failure."""
     step("flush")

@@ -188,11 +188,8 @@ def epoch_slot(group_id: str) -> int:
 def read_leftover_page(directory: Path) -> bytes:
     """Return the page left by killed processes, or empty bytes if there is no complete one."""
     try:
-        fd = disk.open_file(directory / FILE_NAME, write=False)
+        file = disk.OpenFile(disk.open_file(directory / FILE_NAME, write=False))
     except (OSError, StoreFailedError):
         return b""
-    try:
-        found = disk.read(fd, SIZE + 1, 0)
-    finally:
-        disk.close(fd)
+    found = disk.read(file.fd, SIZE + 1, 0)
     return found if len(found) == SIZE else b""

@@ -80,7 +80,7 @@ def _show_remote(store: str, *, as_json: bool) -> None:
 
 
 def _positions(opened: kafkalite.Store) -> Positions:
-    engine = open_engine(opened.path, create=False, read_only=True, durability=None, settings={})
+    engine = open_engine(opened.path, read_only=True)
     with contextlib.closing(engine):
         return engine.positions()
 

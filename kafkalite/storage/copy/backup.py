@@ -221,13 +221,7 @@ def rename_into_place(staging: Place, place: Place) -> None:
     refuse_existing(place)
     try:
         if not place.is_directory:
-            for left_over in (
-                place.index,
-                place.index_lock,
-                place.checkpoint,
-                place.reserve,
-                *place.upload_states(),
-            ):  # of a deleted store
+            for left_over in (*place.index_files, *place.upload_states()):  # of a deleted store
                 disk.unlink(left_over)
             disk.rename_new(staging.index, place.index)
         disk.rename_new(staging.path, place.path)
@@ -361,8 +355,7 @@ class _Copier:
 
 def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
     """Return whether the copy has all frames from `durable` to the tail."""
-    copy = Journal(place.segments(store_id), store_id)
-    try:
+    with place.journal(store_id) as copy, contextlib.suppress(CorruptRecordError):
         first = next(copy.search(positions.durable), None)
         if first is None or first.position != positions.durable:
             return False
@@ -381,7 +374,4 @@ def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
             at = JournalEnd(following.start, following.checksum)
             if at == goal:
                 return True
-    except CorruptRecordError:
-        return False
-    finally:
-        copy.close()
+    return False

@@ -221,7 +221,7 @@ class StoreBuilder:
             for generation in (1, 2):
                 superblock.write(fd, sealed._replace(generation=generation))
             self.close()
-            engine = open_engine(self._staging.path, create=False, read_only=False, durability=None, settings={})
+            engine = open_engine(self._staging.path)
             with contextlib.closing(engine):
                 report, built = check_open_store(engine, progress), self._staging
                 if not report.ok:

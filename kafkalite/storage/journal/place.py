@@ -15,11 +15,13 @@ records belongs in `unfinished_copies` or `damaged_originals`, or a purge would 
 import glob
 import os.path
 import re
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite.config import without_login
 from kafkalite.errors import ConfigError, StoreLocationError
+from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
@@ -66,6 +68,10 @@ class Place(NamedTuple):
         return self.index.with_name(self.index.name + "-new")
 
     @property
+    def new_index_lock(self) -> Path:
+        return Path(f"{self.new_index}-lock")
+
+    @property
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 
@@ -73,6 +79,11 @@ class Place(NamedTuple):
     def reserve(self) -> Path:
         """The file that holds disk space for a time when the disk is full: see `storage.space`."""
         return self.index.with_name(self.index.name + "-reserve")
+
+    @property
+    def index_files(self) -> tuple[Path, ...]:
+        """The files that a store can create again from its journal."""
+        return self.index, self.index_lock, self.checkpoint, self.reserve
 
     def upload_state(self, destination: str) -> Path:
         """Return the file of one continuous backup: see `storage.journal.upload_state`."""
@@ -154,15 +165,14 @@ class Place(NamedTuple):
             return disk.access_of(self.file)
         directory = disk.access_of(self.path)
         try:
-            return permissions.of_directory_store(directory, disk.access_of(self.file))
+            own = disk.access_of(self.file)
         except FileNotFoundError:  # a damaged store: its segments had the superblock's access
-            return permissions.of_directory_store(
-                directory, disk.access_of(min(self.path.glob("*.segment"), default=self.path))
-            )
+            own = disk.access_of(min(self.path.glob("*.segment"), default=self.path))
+        return permissions.of_directory_store(directory, own)
 
     def correct_access(self, access: FileAccess) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
-        files = [self.index, self.index_lock, self.checkpoint, self.reserve, self.run, *self.upload_states()]
+        files = [*self.index_files, self.run, *self.upload_states()]
         if self.is_directory:
             files += self.path.glob("*.segment")
             own = disk.access_of(self.file)
@@ -176,6 +186,10 @@ class Place(NamedTuple):
         exist.
         """
         return (DirectorySegments if self.is_directory else SingleFileSegments)(self.file, store_id)
+
+    def journal(self, store_id: bytes) -> "closing[Journal]":
+        """Open the journal for a `with` block, without the store's locks or its shared page."""
+        return closing(Journal(self.segments(store_id), store_id))
 
 
 def resolve(target: str | os.PathLike[str]) -> Place:

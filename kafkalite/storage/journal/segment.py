@@ -70,7 +70,7 @@ UNIT: Final = 4096
 FIRST_SIZE: Final = 512 * KIB
 NUMBER_SHIFT: Final = 32
 BYTE_MASK: Final = 0xFFFF_FFFF
-_FILE_NAME: Final = re.compile(r"\d{20}\.segment")
+FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 assert _LAYOUT.size + _CHECKSUM.size == LINK_AT
 
 
@@ -291,7 +291,7 @@ class DirectorySegments:
     def extents(self) -> list[Extent]:
         root = self.root.verified()
         found = []
-        for name in sorted(filter(_FILE_NAME.fullmatch, disk.names_in(root.fd))):
+        for name in sorted(filter(FILE_NAME.fullmatch, disk.names_in(root.fd))):
             with contextlib.suppress(FileNotFoundError):  # removed meanwhile
                 found.append(self._extent(root.fd, name))
         return found
@@ -307,10 +307,7 @@ class DirectorySegments:
             )
         return Extent(number, 0, size, header)
 
-    def open(self, number: int, *, write: bool) -> OpenSegment:
-        return self._open(number, write=write)
-
-    def _open(self, number: int, *, write: bool, create: bool = False) -> OpenSegment:
+    def open(self, number: int, *, write: bool, create: bool = False) -> OpenSegment:
         """Open a segment's file if it is this store's.
 
         A user may delete the store's files and create a new store in the same directory. The superblock is the first
@@ -334,7 +331,7 @@ class DirectorySegments:
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         self.remove([number])
         try:
-            fd, _, _held = self._open(number, write=True, create=True)
+            fd, _, _held = self.open(number, write=True, create=True)
             with disk.translated(f"cannot prepare {self.path(number)} ({size} bytes)"):
                 (disk.fill_with_zeros if zeros else disk.preallocate)(fd, 0, size)
                 disk.flush(fd)
@@ -362,7 +359,7 @@ class DirectorySegments:
 
     def used_bytes(self) -> int:
         directory = self.root.current_path()
-        names = filter(_FILE_NAME.fullmatch, disk.names_in(self.root.file().fd))
+        names = filter(FILE_NAME.fullmatch, disk.names_in(self.root.file().fd))
         return superblock.SIZE + sum(disk.path_size(directory / name) for name in names)
 
     def fit(self, min_size: int, max_size: int, room: int) -> int:

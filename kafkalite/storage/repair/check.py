@@ -42,7 +42,7 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
-from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.opening import is_trusted
 from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
@@ -162,8 +162,8 @@ def check_journal(place: Place, found: Superblock, progress: Progress | None = N
     Raises the errors of a rebuild: `CorruptRecordError`, `StoreVersionError`.
     """
     report = Report()
-    with contextlib.closing(Journal(place.segments(found.store_id), found.store_id)) as journal:
-        sealed_at = JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
+    with place.journal(found.store_id) as journal:
+        sealed_at = recovery.sealed_end(found)
         path = recovery.find_path(journal, found.era_segment, sealed_at)
         with _temporary_index() as derived:
             reading = _Reading(journal, derived, report, progress)
@@ -475,9 +475,7 @@ def _check_files(place: Place, journal: Journal, report: Report) -> None:
         elif extent.header is None:
             report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
     if place.is_directory:
-        ours = {
-            one.name for one in (place.file, place.index, place.index_lock, place.checkpoint, place.reserve, place.run)
-        }
+        ours = {one.name for one in (place.file, *place.index_files, place.run)}
         strays = [name for name in place.entries() if name not in ours]
         report.notes += [
             f"the file {name} does not belong to the store" for name in strays if not name.endswith(".segment")

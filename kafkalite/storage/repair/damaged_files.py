@@ -9,7 +9,6 @@ The path leads from the newest segment to the predecessor that each header names
 predecessor is missing, the path continues with the next older segment.
 """
 
-import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -30,7 +29,6 @@ FIRST_GENERATION: Final = 2
 """The generation of a new superblock, once its creation has written both slots."""
 ANCHOR_TRIES: Final = 64
 ANCHOR_NUMBERS: Final = 8
-_FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 
 
 class FoundSegment(NamedTuple):
@@ -58,13 +56,11 @@ def read_superblock(place: Place) -> tuple[Superblock | None, str]:
     """Return the superblock, or None and the reason; raises `StoreVersionError`."""
     if not place.file.exists():
         return None, f"{place.file.name} is missing"
-    fd = disk.open_file(place.file, write=False)
     try:
-        found = superblock.read(fd, str(place.path))
-    except (CorruptRecordError, NotAStoreError, ValueError) as error:  # ValueError: a state that does not exist
+        with disk.opened(place.file, write=False) as fd:
+            found = superblock.read(fd, str(place.path))
+    except (CorruptRecordError, NotAStoreError) as error:
         return None, str(error)
-    finally:
-        disk.close(fd)
     return found, "" if found else f"{place.file.name} has no superblock: zeros are in its place"
 
 
@@ -72,9 +68,9 @@ def damaged_slots(place: Place) -> list[int]:
     """Return the superblock's slots that fail their check. A slot of zeros is damaged too, unless it is the second one
     of an unfinished creation, which writes both.
     """
-    data = _read(place.file, 0, superblock.SIZE) if place.file.exists() else b""
+    data = disk.read_file(place.file, superblock.SIZE) if place.file.exists() else b""
     slots = [data[: superblock.SLOT_SIZE], data[superblock.SLOT_SIZE :]]
-    found = [_slot(slot) for slot in slots]
+    found = [superblock.decode(slot) for slot in slots]
     generation = max((slot.generation for slot in found if slot), default=0)
     return [
         number
@@ -83,20 +79,8 @@ def damaged_slots(place: Place) -> list[int]:
     ]
 
 
-def _slot(slot: bytes) -> Superblock | None:
-    try:
-        return superblock.decode(slot)
-    except ValueError:  # a state that does not exist
-        return None
-
-
 def _segment_files(place: Place) -> list[Path]:
-    return sorted(path for path in place.path.iterdir() if _FILE_NAME.fullmatch(path.name))
-
-
-def _read(file: Path, at: int, size: int) -> bytes:
-    with disk.opened(file, write=False) as fd:
-        return disk.read(fd, size, at)
+    return sorted(path for path in place.path.iterdir() if segment.FILE_NAME.fullmatch(path.name))
 
 
 def data_of(piece: FoundSegment) -> memoryview | bytes:
@@ -115,7 +99,7 @@ def find_store_id(place: Place) -> bytes | None:
     else:
         starts = [(place.file, at) for at in range(superblock.SIZE, disk.path_size(place.file), segment.UNIT)]
     for file, at in starts:
-        header = segment.decode_header(_read(file, at, segment.HEADER_SIZE))
+        header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE, at))
         if header:
             found[header.store_id] += 1
     return found.most_common(1)[0][0] if found else None
@@ -130,7 +114,7 @@ def find_segments(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> l
 def _files(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
     for file in _segment_files(place):
         try:
-            header = segment.decode_header(_read(file, 0, segment.HEADER_SIZE), store_id)
+            header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE), store_id)
         except FileNotFoundError:  # the cleaner has freed it during a check
             continue
         number, size = int(file.name.partition(".")[0]), disk.path_size(file)

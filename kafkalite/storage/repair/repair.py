@@ -172,7 +172,7 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
             for derived in (place.index, place.index_lock):  # under the locks, so no process uses it
                 disk.unlink(derived)
     if not report.ok:
-        open_once(place)
+        open_engine(place.path).close()  # rebuilds the index
     return report
 
 
@@ -256,11 +256,6 @@ def _holds_more(place: Place, batches: int) -> bool:
     for _ in salvage.commits():
         pass
     return salvage.batches > batches
-
-
-def open_once(place: Place) -> None:
-    """Open the store once, which builds a missing index."""
-    open_engine(place.path, create=False, read_only=False, durability=None, settings={}).close()
 
 
 # A new store without the damage
@@ -461,7 +456,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
     """
     place = replacement.locate(path)
     try:
-        engine = open_engine(path, create=False, read_only=True, durability=None, settings={})
+        engine = open_engine(path, read_only=True)
     except (CorruptRecordError, StoreFailedError) as error:
         return _check_closed(place, error, progress)
     except NotAStoreError as error:

@@ -75,7 +75,7 @@ def _length(place: Place) -> int:
 
 def _opened(place: Place) -> contextlib.closing[Engine]:
     """Open a store. That also flushes its last records, and finds the journal's end."""
-    return contextlib.closing(open_engine(place.path, create=False, read_only=False, durability=None, settings={}))
+    return contextlib.closing(open_engine(place.path))
 
 
 def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> Sequence[str]:

@@ -34,7 +34,7 @@ from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import Header, JournalEnd
-from kafkalite.storage.recovery import sealed
+from kafkalite.storage.recovery import without_payload
 from kafkalite.system import disk
 
 HEAD_SIZE: Final = frame.HEADER_SIZE
@@ -291,8 +291,8 @@ class FollowerJournal:
         row = index.BATCH_ROW.pack(found.position, found.length, max(latest, batch.max_timestamp))
         rows: list[tuple[bytes, bytes | None]] = [(key, row), *ledger.mark(transaction, log_id)]
         if batch.producer_id >= 0:
-            state = next_state(index.producer_state(transaction, log_id, batch.producer_id), sealed(batch), end)
-            if state is not None:
+            known = index.producer_state(transaction, log_id, batch.producer_id)
+            if (state := next_state(known, without_payload(batch, found), end)) is not None:
                 rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), state.encode()))
         if log_id < FIRST_USER_LOG:
             rows += internal_logs.rows(log_id, found.batch)

@@ -75,13 +75,9 @@ class NotLeader:
 def read_leader(run: Path) -> str:
     """Return the leader's address; empty when it is not known."""
     try:
-        fd = disk.open_file(run / LEADER_FILE, write=False)
+        return disk.read_file(run / LEADER_FILE, MAX_ADDRESS_SIZE).decode()
     except OSError:
         return ""
-    try:
-        return disk.read(fd, MAX_ADDRESS_SIZE, 0).decode()
-    finally:
-        disk.close(fd)
 
 
 def write_leader(run: Path, address: str) -> None:

@@ -23,7 +23,7 @@ MAX_STALL = 2.0
 HOLDER = """
 import sys, time
 from kafkalite.storage.engine import open_engine
-engine = open_engine(sys.argv[1], create=False, read_only=False, durability=None, settings={})
+engine = open_engine(sys.argv[1])
 getattr(engine.locks, sys.argv[2]).holding(20, lambda: (print(flush=True), sys.stdin.read(1) and time.sleep(0.3)))
 engine.close()
 """

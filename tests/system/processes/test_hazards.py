@@ -80,7 +80,7 @@ def test_closing_another_descriptor_releases_no_lock(fork: Fork, path: Path, tmp
     def read() -> None:
         with kafkalite.connect(path) as store:
             store.topic("orders").append(b"first")
-            engine = open_engine(path, create=False, read_only=False, durability=None, settings={})
+            engine = open_engine(path)
             with engine.index.reading, engine.index.snapshot() as transaction:
                 before = list(transaction.cursor())
                 for file in filter(Path.is_file, tmp_path.rglob("*")):
@@ -149,7 +149,7 @@ def test_journal_and_index_are_mapped_read_only(path: Path) -> None:
 
 
 def test_the_index_does_not_get_uninitialized_memory(path: Path) -> None:
-    with contextlib.closing(open_engine(path, create=True, read_only=False, durability=None, settings={})) as engine:
+    with contextlib.closing(open_engine(path, create=True)) as engine:
         assert engine.index.env.flags()["meminit"]
 
 

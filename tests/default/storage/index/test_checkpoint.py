@@ -18,7 +18,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.recovery import Recovered
+from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.repair.check import TABLE_NAMES
 from kafkalite.system import background, disk
 from tests.default.storage.kit import Fault, Killed, abandon, flip, reboot, values
@@ -36,7 +36,7 @@ def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
     found: Recoveries = []
     go_on = opening._resume_from_checkpoint
 
-    def watch(*given: object) -> Recovered | None:
+    def watch(*given: object) -> Superblock | None:
         recovered = go_on(*given)  # type: ignore[arg-type]
         found.append(recovered is not None)
         return recovered
