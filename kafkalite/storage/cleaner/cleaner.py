@@ -56,6 +56,7 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.log import ERROR, WARNING, Outage, rarely
 from kafkalite.model import CompactReport, Progress
+from kafkalite.noop import do_nothing
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
@@ -360,7 +361,7 @@ class Cleaner:
         freed = 0
         while not engine.is_following:
             try:
-                report = self._remove(engine, force or is_short, progress, merges=force)
+                report = self._remove(engine, force or is_short, progress or do_nothing, merges=force)
                 break
             except StoreFullError:  # free what was removed so far, which may make room for the rest
                 room = engine.space.room(Priority.FREEING)
@@ -443,12 +444,12 @@ class Cleaner:
         self._was_blocked = bool(space.blocked)
         return space.freed
 
-    def _warn_once(self, text: str) -> None:
-        if (text, "") not in self._warned:
-            self._warned.add((text, ""))
-            rarely.warning("%s", text)
+    def _warn_once(self, subject: str, details: str = "", *, exc_info: bool = False) -> None:
+        if (subject, "") not in self._warned:
+            self._warned.add((subject, ""))
+            rarely.warning("%s", subject + details, exc_info=exc_info)
 
-    def _remove(self, engine: Engine, force: bool, progress: Progress | None, *, merges: bool) -> CompactReport:
+    def _remove(self, engine: Engine, force: bool, progress: Progress, *, merges: bool) -> CompactReport:
         """Run the steps that append to the journal."""
         changed_logs.update(engine)
         problems, old, superseded, merged = list[str](), 0, 0, 0
@@ -486,15 +487,13 @@ class Cleaner:
             changed_logs.update(engine)
             logs = [(topic, *one) for topic, due in _due_logs(engine) if topic.is_compacted for one in due.items()]
         for done, (topic, number, log_id) in enumerate(logs):
-            if progress is not None:
-                progress(done, len(logs))
+            progress(done, len(logs))
             with self._isolated(NOT_COMPACTED.format(topic.name, number), problems):
                 if topic.is_compacted:
                     superseded += self._compact(engine, topic, number, force=force)
                 else:
                     merged += merging.merge(engine, log_id, topic, force=True)[0]
-        if progress is not None:
-            progress(len(logs), len(logs))
+        progress(len(logs), len(logs))
         return CompactReport(superseded, 0, tuple(problems), old + finished, merged)
 
     @contextlib.contextmanager
@@ -507,9 +506,7 @@ class Cleaner:
             if not is_bug and not isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError)):
                 raise
             problems.append(f"{consequence}: {error}")
-            if (consequence, "") not in self._warned:
-                self._warned.add((consequence, ""))
-                rarely.warning("%s", problems[-1], exc_info=is_bug)
+            self._warn_once(consequence, f": {error}", exc_info=is_bug)
 
     def _warn(self, engine: Engine, _oldest_ms: int) -> int:
         """Log the groups that had not read removed records; return the number of committed offsets."""

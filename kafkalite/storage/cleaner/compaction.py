@@ -151,16 +151,7 @@ def _keyed(columns: Columns) -> Iterable[tuple[bytes | None, int]]:
 
 
 def _picked(columns: Columns, kept: Sequence[bool]) -> Columns:
-    if all(kept):
-        return columns
-    offsets, timestamps, keys, values, headers = columns
-    return Columns(
-        list(compress(offsets, kept)),
-        list(compress(timestamps, kept)),
-        list(compress(keys, kept)),
-        list(compress(values, kept)),
-        list(compress(headers, kept)),
-    )
+    return columns if all(kept) else Columns._make(list(compress(column, kept)) for column in columns)
 
 
 class RetainedBatch(NamedTuple):

@@ -25,6 +25,12 @@ def table(engine: Engine, prefix: bytes, start: bytes = b"") -> Iterator[tuple[b
         start = found[-1][0] + b"\0"
 
 
+def segment_sizes(engine: Engine) -> dict[int, int]:
+    """Like `index.segment_sizes`, in short snapshots."""
+    rows = table(engine, index.SEGMENTS)
+    return {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
+
+
 def due(engine: Engine) -> Iterator[int]:
     """Yield the logs in which the cleaner has work now."""
     now_ms, rows = clock.now_ms(), (ledger.DUE_KEY.unpack(key) for key, _ in table(engine, ledger.DUE))

@@ -206,7 +206,7 @@ class Purge:
         """Zero the rest of each finished segment, and remove those that the index does not know. Under SPARE."""
         engine = self._engine
         *parts, last = current_parts(engine.positions, engine.journal)
-        known = {index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)}
+        known = published.segment_sizes(engine).keys()
         sizes = {one.number: one.size for one in engine.journal.segments.extents() if one.number < last.header.number}
         if pinned := engine.journal.remove(sizes.keys() - known):
             raise StoreBusyError(f"another process has segments {sorted(pinned)} mapped: try again")

@@ -276,11 +276,7 @@ def _state(engine: Engine, transaction: lmdb.Transaction, end: int) -> bytes:
 
 def usage_before(engine: Engine, end: int) -> SegmentUsage:
     """Return the usage of the segments before `end`, by the batches that the ledger has counted."""
-    sizes = {
-        index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0]
-        for key, value in published.table(engine, index.SEGMENTS)
-        if index.SEGMENT_KEY.unpack(key)[1] < end
-    }
+    sizes = {number: size for number, size in published.segment_sizes(engine).items() if number < end}
     counted = {int.from_bytes(key[1:]): int.from_bytes(value) for key, value in published.table(engine, ledger.LIVE)}
     live = {number: size for number, size in counted.items() if number in sizes}
     of_internal: dict[int, set[int]] = {}
@@ -535,8 +531,7 @@ def _free(engine: Engine, dead: Mapping[int, int], retained: Collection[int]) ->
     After an interrupted cleaning, a dead segment may be off the path already. So each walk starts at a live one.
     """
     journal = engine.journal
-    numbers = [index.SEGMENT_KEY.unpack(key)[1] for key, _ in published.table(engine, index.SEGMENTS)]
-    for before, number in pairwise(numbers):
+    for before, number in pairwise(published.segment_sizes(engine)):
         if (before in dead or before in retained) and number not in dead and number not in retained:
             _unlink_before(journal, journal.header(number), dead, retained)
     pinned = engine.locks.spare.holding(DEFAULT_TIMEOUT, journal.remove, dead)

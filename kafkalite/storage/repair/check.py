@@ -35,7 +35,7 @@ from kafkalite.storage.copy.backup import copy_index
 from kafkalite.storage.copy.retained import RetainedJournal, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
-from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import Frame
@@ -224,19 +224,13 @@ class _Reading:
     def __init__(self, journal: Journal, derived: Index, report: Report, progress: Progress | None) -> None:
         self._journal = journal
         self._derived = derived
-        self._derivation = Derivation(derived)
-        self.copied = self._derivation.copied
+        self.derivation = Derivation(derived)
         self._report = report
         self._progress = progress
         self.headers: list[Header] = []
         self._unreadable: list[_UnreadableBatch] = []
         self._empty: list[tuple[int, int, int]] = []
         self._done = self._reported = self._total = 0
-
-    @property
-    def ends(self) -> Mapping[int, int]:
-        """The end offset of each log."""
-        return self._derivation.ends
 
     def read(self, path: SegmentPath, end: JournalEnd | None) -> None:
         """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
@@ -251,7 +245,7 @@ class _Reading:
 
     def _add(self, found: Frame) -> None:
         report = self._report
-        envelope = self._derivation.add(found)
+        envelope = self.derivation.add(found)
         report.frames += 1
         report.bytes += found.length
         why = salvage.batch_problem(found)
@@ -271,13 +265,15 @@ class _Reading:
 
     def finish(self) -> None:
         """Once the tables are complete, compute the totals and report the problems."""
-        self._derivation.finish(self.headers)
-        report = self._report
+        self.derivation.finish(self.headers)
+        report, owners = self._report, Owners()
         with self._derived.reading, self._derived.snapshot() as transaction:
-            report.topics, owners = _topics(transaction)
+            for key, value in index.rows(transaction, index.TOPICS):
+                owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
+                report.topics += 1
             known_lost = _known_lost(transaction)
             removed = StaleRows(transaction)
-        report.logs = len(self._derivation.ends)
+        report.logs = len(self.derivation.ends)
         for log_id, envelope, position, why in self._unreadable:
             where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
             offsets = owners.named(Lost(log_id, envelope.base_offset, envelope.last_offset))
@@ -293,18 +289,9 @@ class _Reading:
             for log_id, ranges in sorted(known_lost.items())
             for start, end in ranges
         ]
-        ownerless = [one for one in self._derivation.ends if removed.is_deleted(one)]
+        ownerless = [one for one in self.derivation.ends if removed.is_deleted(one)]
         if ownerless:
             report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space has not been reclaimed yet")
-
-
-def _topics(transaction: lmdb.Transaction) -> tuple[int, Owners]:
-    """Return the number of topics, and which topic each log belongs to."""
-    owners, count = Owners(), 0
-    for key, value in index.rows(transaction, index.TOPICS):
-        owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
-        count += 1
-    return count, owners
 
 
 def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
@@ -336,16 +323,13 @@ class _Comparison:
     def run(self, path: SegmentPath) -> None:
         """Compare everything. Raises `CorruptRecordError` if the journal is damaged."""
         positions = self._environment.positions()
-        _check_order(positions, self._report)
+        if not positions.durable <= positions.tail >= positions.published:
+            self._report.problems.append(f"the positions are out of order: {positions}")
         self._reading.read(path, JournalEnd(positions.tail, positions.chain))
         self._reading.finish()
         with self._environment.begin() as actual:
             for table in TABLE_NAMES:
-                rows = index.rows(actual, table)
-                if table == index.KEYS:
-                    self._compare_keys(actual)
-                else:
-                    self._compare(table, rows if table != index.SEGMENTS else filter(self._is_segment, rows))
+                self._compare(table, actual)
             if self._report.ok:
                 self._check_ledger(actual)
 
@@ -364,18 +348,11 @@ class _Comparison:
 
     def _histories(self, transaction: lmdb.Transaction, starts: Mapping[int, int]) -> Iterator[Row]:
         """Yield each key with all its entries."""
+        ends = self._reading.derivation.ends
         for key, _ in index.rows(transaction, index.KEYS):
             log_id = int.from_bytes(key[1:5], "big")
-            if found := key_index.entries(transaction, key, starts.get(log_id, 0), self._reading.ends.get(log_id, 0)):
+            if found := key_index.entries(transaction, key, starts.get(log_id, 0), ends.get(log_id, 0)):
                 yield key, found
-
-    def _compare_keys(self, transaction: lmdb.Transaction) -> None:
-        key_index.derive(self._derived, self._journal, {})
-        with self._derived.begin() as derived:
-            removed = StaleRows(derived)
-            actual, expected = (self._histories(one, removed.starts) for one in (transaction, derived))
-            differences = _differences("keys", _effective(actual, removed), expected, self._report)
-            self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
 
     def _with_derived_timestamp(self, derived: lmdb.Transaction, key: bytes, value: bytes) -> Row:
         """Return a batch's row for the comparison. After a removal, two indexes may have different valid bounds."""
@@ -383,22 +360,27 @@ class _Comparison:
             return key, value
         log_id, row = int.from_bytes(key[1:5]), index.batch_row(key, other)
         actual = index.batch_row(key, value)
-        has_removals = log_id in self._reading.copied or index.log_bounds(derived, log_id)[0]
+        has_removals = log_id in self._reading.derivation.copied or index.log_bounds(derived, log_id)[0]
         if actual._replace(max_timestamp=row.max_timestamp) != row or (actual > row and not has_removals):
             return key, value
         is_valid = self._environment.read(timestamps.is_valid, self._journal, log_id, row.last_offset)
         return key, other if is_valid else value
 
-    def _compare(self, table: bytes, actual: Iterator[Row]) -> None:
+    def _compare(self, table: bytes, stored: lmdb.Transaction) -> None:
         """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
-        problems = self._report.problems
+        if table == index.KEYS:
+            key_index.derive(self._derived, self._journal, {})
         with self._derived.begin() as derived:
             removed = StaleRows(derived)
-            expected = _effective(index.rows(derived, table), removed)
-            if table == index.BATCHES:
+            actual, expected = index.rows(stored, table), _effective(index.rows(derived, table), removed)
+            if table == index.KEYS:
+                actual, expected = self._histories(stored, removed.starts), self._histories(derived, removed.starts)
+            elif table == index.SEGMENTS:
+                actual = filter(self._is_segment, actual)
+            elif table == index.BATCHES:
                 actual = (self._with_derived_timestamp(derived, *row) for row in actual)
             differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
-            problems += islice(differences, max(0, MAX_PROBLEMS - len(problems)))
+            self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
 
 
 def _effective(rows: Iterator[Row], removed: StaleRows) -> Iterator[Row]:
@@ -409,17 +391,9 @@ def _effective(rows: Iterator[Row], removed: StaleRows) -> Iterator[Row]:
             yield key, effect
 
 
-def _check_order(positions: Positions, report: Report) -> None:
-    if not positions.durable <= positions.tail >= positions.published:
-        report.problems.append(f"the positions are out of order: {positions}")
-
-
 def _locate(place: Place, end: JournalEnd, report: Report) -> None:
     """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
-    found = Salvage(place, end)
-    for _ in found.commits():
-        pass
-    found.closing()
+    found = Salvage(place, end).survey()
     report.segments, report.frames, report.records = len(found.path), found.batches, found.records
     report.bytes = found.bytes
     report.problems += [f"damaged: {one}" for one in found.damages]

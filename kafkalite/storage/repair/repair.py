@@ -22,6 +22,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 from typing import Final, Literal
 
@@ -230,15 +231,13 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
         if found is None:
             raise CorruptRecordError(why)
         checked = check_journal(place, found, progress)
+    except StoreVersionError:
+        raise
     except KafkaliteError as error:
-        if isinstance(error, StoreVersionError):
-            raise
-        report.outcome = "journal"
-        report.problems.append(str(error))
-        return report
+        checked = Report(problems=[str(error)])
     report.segments, report.batches, report.records = checked.segments, checked.frames, checked.records
     report.bytes = checked.bytes
-    if checked.problems:
+    if found is None or checked.problems:
         report.outcome = "journal"
         report.problems += checked.problems
         return report
@@ -264,11 +263,7 @@ def _holds_more(place: Place, batches: int) -> bool:
 def _dry_run(place: Place, report: RepairReport, progress: Progress | None) -> RepairReport:
     """Salvage without writing anything."""
     if report.outcome == "journal":
-        salvage = salvage_whole(place, progress)
-        for _ in salvage.commits():
-            pass
-        salvage.closing()
-        _fill_report(report, salvage)
+        _fill_report(report, salvage_whole(place, progress).survey())
     return report
 
 
@@ -313,12 +308,8 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
 
 
 def _unused_damaged_place(place: Place) -> Place:
-    number = 1
-    while True:
-        found = place_at(place.before_repair(number), is_directory=place.is_directory)
-        if not any(disk.path_identity(path) for path in (found.path, found.index, found.index_lock)):
-            return found
-        number += 1
+    places = (place_at(place.before_repair(number), is_directory=place.is_directory) for number in count(1))
+    return next(one for one in places if not any(map(disk.path_identity, (one.path, one.index, one.index_lock))))
 
 
 def remove(work: Place) -> None:
@@ -369,7 +360,6 @@ class _Builder:
         with disk.opened(work.file, write=True, create=salvage.place.access()) as fd:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)
         self._journal = Journal(work.segments(salvage.store_id), salvage.store_id)
-        self._store_id = salvage.store_id
         self._begin(self.first, segment.FIRST_SIZE, 0, 0)
 
     def _begin(self, number: int, size: int, tail: int, chain: int) -> None:
@@ -418,8 +408,8 @@ class _Builder:
         with disk.opened(self._work.file, write=True) as fd:
             device, inode = disk.identity(fd)
             sealed = Superblock(
-                SuperblockState.SEALED, generation + 1, self._store_id, NO_BOOT_ID, device, 0, inode, 0, index.SCHEMA,
-                self.era, self.first, self.tail, self.chain, 0,
+                SuperblockState.SEALED, generation + 1, self._journal.store_id, NO_BOOT_ID, device, 0, inode, 0,
+                index.SCHEMA, self.era, self.first, self.tail, self.chain, 0,
             )  # fmt: skip
             for slot in range(2):  # both, in case one is damaged later
                 superblock.write(fd, sealed._replace(generation=sealed.generation + slot))
@@ -457,10 +447,8 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
     place = replacement.locate(path)
     try:
         engine = open_engine(path, read_only=True)
-    except (CorruptRecordError, StoreFailedError) as error:
-        return _check_closed(place, error, progress)
-    except NotAStoreError as error:
-        if not place.path.exists() or not Salvage(place).has_segments():
+    except (CorruptRecordError, StoreFailedError, NotAStoreError) as error:
+        if isinstance(error, NotAStoreError) and not (place.path.exists() and Salvage(place).has_segments()):
             raise
         return _check_closed(place, error, progress)
     with contextlib.closing(engine):

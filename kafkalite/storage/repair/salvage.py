@@ -363,6 +363,13 @@ class Salvage:
             for one in self._copies_before(log_id, NO_LIMIT):
                 yield [one]
 
+    def survey(self) -> "Salvage":
+        """Read everything only for the counts and the losses, and return this object."""
+        for _ in self.commits():
+            pass
+        self.closing()
+        return self
+
     def _commits_of(self, stretch: PathSegment) -> Iterator[list[SalvagedBatch]]:
         group: list[SalvagedBatch] = []
         position, torn, certain = segment.position_of(stretch.piece.number, segment.HEADER_SIZE), False, False
@@ -615,8 +622,7 @@ class Salvage:
         Records before log 0's start have no effect, because the cleaner has rewritten the live ones after it. If some
         of those rewrites are lost, the older records replace them. Otherwise they are dropped.
         """
-        stored = self.facts.get(("log_start", CATALOG_LOG))
-        start = msgpack.unpackb(stored)[0] if stored else 0
+        start = self._start_of(CATALOG_LOG)
         old = {fact: self.facts[fact] for fact, offset in self._fact_offsets.items() if offset < start}
         end = self._fact_offsets.get(("log_start", CATALOG_LOG), 0)
         if any(one.log_id == CATALOG_LOG and one.first < end for one in self.lost):
