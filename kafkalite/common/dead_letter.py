@@ -6,11 +6,10 @@ letter: the store already holds the record, and the group could not pass it othe
 
 from typing import Any
 
-from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.records.native import Columns
-from kafkalite.system import clock
 
 
 def dead_letter(
@@ -32,5 +31,5 @@ def dead_letter(
     )
     key, value = columns.keys[number], columns.values[number]
     partition = target.next_keyless_partition() if key is None else target.partition_of(key)
-    batch = target.seal([value], None if key is None else [key], clock.now_ms(), None, [headers])
+    batch = target.seal(RawColumns([value], None if key is None else [key], [headers]))
     return Append(target.state.log_ids[partition], batch, target.state)

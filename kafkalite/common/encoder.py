@@ -270,37 +270,22 @@ class TopicEncoder(Generic[K, V]):
             [] if end_offset is None else [Expectation(self.state, self.state.log_id(partition or 0), None, end_offset)]
         )
 
-    def seal(
-        self,
-        values: Sequence[bytes | None],
-        keys: Sequence[bytes | None] | None,
-        base_timestamp: int,
-        deltas: Sequence[int] | None,
-        headers: Sequence[HeaderTuple | None] | None,
-        *,
-        codec: int = compression.NONE,
-        producer_id: int = -1,
-        producer_epoch: int = -1,
-        base_sequence: int = -1,
-    ) -> SealedBatch:
+    def seal(self, columns: "RawColumns", codec: int = compression.NONE) -> SealedBatch:
         """Seal columns with the compression and timestamp type configured for the topic."""
         settings, _, attributes, forced = self._plan
         if settings is not self.state.settings:
             _, _, attributes, forced = self._planned()
-        if attributes:
-            base_timestamp, deltas = clock.now_ms(), None
+        stamps = () if attributes else columns.stamps or ()
+        base = stamps[0] if stamps else clock.now_ms()
         return native.encode(
-            values,
-            keys=keys,
-            base_timestamp=base_timestamp,
-            timestamp_deltas=deltas,
-            headers=headers,
+            columns.values,
+            keys=columns.keys,
+            base_timestamp=base,
+            timestamp_deltas=None if stamps.count(base) == len(stamps) else [stamp - base for stamp in stamps],
+            headers=columns.headers,
             codec=codec if forced is None else forced,
             attributes=attributes,
-            producer_id=producer_id,
-            producer_epoch=producer_epoch,
-            base_sequence=base_sequence,
-            append_time_ms=clock.now_ms() if base_timestamp < 0 else None,
+            append_time_ms=clock.now_ms() if base < 0 else None,
         )
 
     def seal_one(self, value: Raw, key: Raw, timestamp_ms: int, headers: HeaderTuple | None, codec: int) -> SealedBatch:
@@ -338,7 +323,7 @@ class TopicEncoder(Generic[K, V]):
         if not columns.values:
             return []
         return [
-            (number, self.seal(*some.sealable()), some.schedule_ids)
+            (number, self.seal(some), some.schedule_ids)
             for number, part in self.by_partition(columns, partition)
             for some in part.split(BATCH_BYTES)
         ]
@@ -356,7 +341,7 @@ class TopicEncoder(Generic[K, V]):
         if len(values[0]) * count > max_bytes:  # probably too many; copying them to find out would be slow
             return None
         try:
-            return self.seal(values, None, clock.now_ms(), None, None) if len(b"".join(values)) <= max_bytes else None
+            return self.seal(RawColumns(values)) if len(b"".join(values)) <= max_bytes else None
         except TypeError:
             return None
 
@@ -392,13 +377,9 @@ class TopicEncoder(Generic[K, V]):
             stamps = [due_ms] * count
         ids = () if due_ms is None else sorted(new_id(due_ms) for _ in raw)  # see `in_sent_order`
         columns = RawColumns(raw, raw_keys, pairs, stamps, ids)
-        if not validate and (stamps is None or _are_int64(stamps)):
+        if not validate and (stamps is None or _are_timestamps(stamps, -INT64_LIMIT)):
             return columns
-        if (
-            stamps is not None
-            and count
-            and (set(map(type, stamps)) != {int} or min(stamps) < 0 or max(stamps) >= INT64_LIMIT)
-        ):
+        if stamps and not _are_timestamps(stamps, 0):
             columns.stamps = list(map(check_timestamp, stamps))
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size, max_block)
@@ -495,26 +476,9 @@ class RawColumns:
             self.schedule_ids[start:end],
         )
 
-    def sealable(
-        self,
-    ) -> tuple[
-        Sequence[bytes | None],
-        Sequence[bytes | None] | None,
-        int,
-        Sequence[int] | None,
-        Sequence[HeaderTuple | None] | None,
-    ]:
-        """Return the arguments of `TopicEncoder.seal`."""
-        if self.stamps:
-            base = self.stamps[0]
-            if self.stamps.count(base) == len(self.stamps):
-                return self.values, self.keys, base, None, self.headers
-            return self.values, self.keys, base, [stamp - base for stamp in self.stamps], self.headers
-        return self.values, self.keys, clock.now_ms(), None, self.headers
 
-
-def _are_int64(numbers: Sequence[Any]) -> bool:
-    return set(map(type, numbers)) == {int} and min(numbers) >= -INT64_LIMIT and max(numbers) < INT64_LIMIT
+def _are_timestamps(numbers: Sequence[Any], minimum: int) -> bool:
+    return set(map(type, numbers)) == {int} and min(numbers) >= minimum and max(numbers) < INT64_LIMIT
 
 
 def _bytes_of(column: Sequence[bytes | None]) -> int:

@@ -210,5 +210,5 @@ def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> 
         for _, run in groupby(records, lambda record: min(0, record.timestamp_ms)):
             _, stamps, keys, values, headers = zip(*run, strict=True)
             columns = RawColumns(values, keys if any(key is not None for key in keys) else None, headers, stamps)
-            appends.append(Append(topic.log_id(partition), encoder.seal(*columns.sealable()), topic))
+            appends.append(Append(topic.log_id(partition), encoder.seal(columns), topic))
     return appends

@@ -252,7 +252,7 @@ class PendingBatch:
             return self.append
         columns = self.sealed_columns()
         ids = columns.schedule_ids or self.rows[ROW - 1 : self.count * ROW : ROW] if self.is_scheduled else ()
-        self.append = Append(self.log_id, encoder.seal(*columns.sealable(), codec=codec), self.topic, expected, ids)
+        self.append = Append(self.log_id, encoder.seal(columns, codec=codec), self.topic, expected, ids)
         return self.append
 
     def holds(self, token: object) -> bool:

@@ -10,6 +10,7 @@ import pytest
 
 from kafkalite import Store, config
 from kafkalite.api.store import engine_of
+from kafkalite.common.encoder import RawColumns
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import ConfigError, RecordTooLargeError, UnknownTopicError
 from kafkalite.formats.records import compression, native
@@ -78,8 +79,8 @@ def test_single_record_is_sealed_like_a_column(store: Store) -> None:
         for value, key, headers, codec in product(
             (None, b"v"), (None, b"", b"k"), (None, (), (("h", None),)), (compression.NONE, compression.ZSTD)
         ):
-            columns = [value], None if key is None else [key], 7, None, [headers] if headers else None
-            assert topic._encoder.seal_one(value, key, 7, headers, codec) == topic._encoder.seal(*columns, codec=codec)
+            columns = RawColumns([value], None if key is None else [key], [headers] if headers else None, [7])
+            assert topic._encoder.seal_one(value, key, 7, headers, codec) == topic._encoder.seal(columns, codec=codec)
 
 
 def test_withdrawal_that_comes_too_late_leaves_every_operation_done(
