@@ -37,7 +37,6 @@ from kafkalite.local.groups.group_log import (
     load_live_group,
     offset_records,
     offsets_of,
-    records_of_kind,
 )
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.state_machine import GroupStateMachine
@@ -50,6 +49,7 @@ from kafkalite.storage import group_config, internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.state_records import records_of_kind
 
 DESCRIBE_TIMEOUT: Final = 1.0
 """Seconds that a description waits for the write lock, to remove dead members."""
@@ -69,7 +69,7 @@ def describe_group(engine: Engine, group_id: str) -> GroupInfo:
     """Describe one group. Raises `GroupNotFoundError` or `InvalidGroupIdError`."""
     check_group_id(group_id)
     try_remove_dead(engine, group_id)
-    if not engine.read(lambda snapshot: _exists(snapshot, group_id)):
+    if not engine.read(_exists, group_id):
         raise group_not_found(group_id)
     return _info(engine, group_id)
 
@@ -403,14 +403,9 @@ def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
 def _member(group: GroupStateMachine, topics: TopicLookup, member_id: str) -> GroupMember:
     one = group.members[member_id]
     return GroupMember(
-        member_id, one.client_id, one.client_host, one.instance_id, one.epoch, _names(topics, one.owned),
-        _names(topics, group.target.get(member_id, frozenset())),
+        member_id, one.client_id, one.client_host, one.instance_id, one.epoch, topics.names(one.owned),
+        topics.names(group.target.get(member_id, frozenset())),
     )  # fmt: skip
-
-
-def _names(topics: TopicLookup, logs: frozenset[int]) -> tuple[TopicPartition, ...]:
-    owners = filter(None, map(topics.owner, logs))
-    return tuple(sorted(TopicPartition(topic.name, number) for topic, number in owners))
 
 
 def _exists(snapshot: Snapshot, group_id: str) -> bool:

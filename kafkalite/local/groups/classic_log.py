@@ -24,12 +24,13 @@ from kafkalite.formats.codec.group_records import (
     GroupMetadata,
     ShareGroupMetadata,
 )
-from kafkalite.formats.codec.internal_records import decode, group_prefix
-from kafkalite.local.groups.group_log import KINDS, records_of_kind
+from kafkalite.formats.codec.internal_records import group_prefix
+from kafkalite.local.groups.group_log import KINDS
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.state_records import find_record, records_of_kind
 
 CONSUMER_TYPE: Final = "consumer"
 """The protocol type whose assignments are partitions."""
@@ -49,10 +50,7 @@ def is_superseded(snapshot: Snapshot, group_id: str) -> bool:
 
 def last_record(snapshot: Snapshot, group_id: str) -> GroupMetadata | None:
     """Return the record of a classic group, even if it is superseded."""
-    key = GroupMetadata.key_of(group_id=group_id)
-    value = snapshot.state(OFFSETS_LOG, key)
-    record = decode(OFFSETS_LOG, key, value) if value is not None else None
-    return record if isinstance(record, GroupMetadata) else None
+    return find_record(snapshot, GroupMetadata, group_id=group_id)
 
 
 def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:

@@ -28,7 +28,6 @@ from functools import partial
 from operator import setitem
 
 from kafkalite.backend import Fetched, MemberConfig
-from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
@@ -56,8 +55,12 @@ class LocalMember:
         self._config = config
         self._listener = config.listener
         self._auto_commits: bool = config.settings["enable_auto_commit"]
-        self._assignment = OwnedPartitions(engine, config.subscription, config.settings)
+        self._reset_assignment()
         self._join()
+
+    def _reset_assignment(self) -> None:
+        self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
+        self.positions, self.paused = self._assignment.positions, self._assignment.paused
 
     def _join(self) -> None:
         subscription = self._config.subscription
@@ -72,6 +75,7 @@ class LocalMember:
         membership.set_interrupt(self._listener.interrupt)
         heartbeat_service(self._engine).add(membership)
         self.membership = membership
+        self.member_id, self.owned, self.seek_offsets = membership.member_id, membership.owned, membership.seek_offsets
         self._is_synced = False
 
     def leave(self, *, is_final: bool) -> None:
@@ -79,28 +83,8 @@ class LocalMember:
         self.membership.leave(is_final=is_final)
 
     @property
-    def member_id(self) -> str:
-        return self.membership.member_id
-
-    @property
     def epoch(self) -> int:
         return self.membership.epoch
-
-    @property
-    def owned(self) -> Mapping[int, tuple[TopicState, int]]:
-        return self.membership.owned
-
-    @property
-    def positions(self) -> Mapping[int, int]:
-        return self._assignment.positions
-
-    @property
-    def paused(self) -> set[int]:
-        return self._assignment.paused
-
-    @property
-    def seek_offsets(self) -> Mapping[int, int]:
-        return self.membership.seek_offsets
 
     # Rebalancing
 
@@ -163,7 +147,7 @@ class LocalMember:
             self.group_id, self._config.settings["max_poll_interval_ms"],
         )  # fmt: skip
         heartbeat_service(self._engine).remove(self.membership)
-        self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
+        self._reset_assignment()
         self.membership.end()
         self._listener.on_lost(lost)
         self._join()

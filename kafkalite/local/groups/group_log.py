@@ -9,10 +9,10 @@ committed offset could not identify them: it is also missing for a partition tha
 `auto_offset_reset` applies only to the partitions that existed before.
 """
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count, repeat
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.common.topic_state import TopicState
@@ -44,10 +44,9 @@ from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.storage.state_records import find_record, records_of_kind
 from kafkalite.system import clock
 from kafkalite.system.member_file import DEADLINE, TIMEOUT, MemberFiles, file_name
-
-R = TypeVar("R", bound=InternalRecord)
 
 MEMBER_KINDS = (
     ConsumerGroupMemberMetadata,
@@ -129,6 +128,11 @@ class TopicLookup:
             if owner is not None:
                 found.setdefault(owner[0].topic_id, []).append(owner[1])
         return {topic_id: tuple(numbers) for topic_id, numbers in sorted(found.items())}
+
+    def names(self, logs: Iterable[int]) -> tuple[TopicPartition, ...]:
+        """Return the partitions of these logs, sorted, without those that no longer exist."""
+        owners = filter(None, map(self.owner, logs))
+        return tuple(sorted(TopicPartition(topic.name, number) for topic, number in owners))
 
 
 @dataclass(slots=True)
@@ -293,13 +297,6 @@ def store_deadlines(group: GroupStateMachine, files: MemberFiles) -> None:
             files.find_or_make(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
 
 
-def records_of_kind(snapshot: Snapshot, kind: type[R], group_id: str | None = None) -> Iterator[R]:
-    """Return the current records of one kind, of a group or of all groups. Those of unknown versions are skipped."""
-    prefix = kind.KIND.to_bytes(2) if group_id is None else group_prefix(kind, group_id)
-    records = (decode(OFFSETS_LOG, *row) for row in snapshot.states(OFFSETS_LOG, prefix))
-    return (one for one in records if isinstance(one, kind))
-
-
 def groups(snapshot: Snapshot) -> list[str]:
     """Return the names of all groups that have or had members, or have offsets."""
     kinds: list[type[GroupKey | OffsetCommit]] = [ConsumerGroupMetadata, GroupMetadata, OffsetCommit]
@@ -335,10 +332,7 @@ def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
 
 def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
     """Return a group's committed offset for a partition, whether or not it is published."""
-    key = OffsetCommit.key_of(group_id=group_id, topic=topic, partition=partition)
-    value = snapshot.state(OFFSETS_LOG, key)
-    record = decode(OFFSETS_LOG, key, value) if value is not None else None
-    return record if isinstance(record, OffsetCommit) else None
+    return find_record(snapshot, OffsetCommit, group_id=group_id, topic=topic, partition=partition)
 
 
 def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicState, number: int) -> int | None:

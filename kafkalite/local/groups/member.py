@@ -107,7 +107,8 @@ class Membership:
         """Whether it had its whole target assignment at the last `sync`."""
         self._interrupt: Callable[[], Callable[[], None] | None] = do_nothing
         self._engine = engine
-        self._slot = epoch_slot(group_id)
+        self.slot = epoch_slot(group_id)
+        """The slot of the group's epoch in the shared page."""
         self._encoder = OffsetCommits(group_id)
         self._read_page_epoch = self._applied_page_epoch = -1
         """The group's epoch in the shared page when it was last read, and when it was last applied."""
@@ -140,11 +141,6 @@ class Membership:
         """The shared page of the store."""
         return self._engine.wakeup.page
 
-    @property
-    def slot(self) -> int:
-        """The slot of the group's epoch in the shared page."""
-        return self._slot
-
     def set_interrupt(self, interrupt: Callable[[], None]) -> None:
         """Set the bound method that interrupts the current delivery. Its object is not kept alive."""
         self._interrupt = weakref.WeakMethod(interrupt)
@@ -161,7 +157,7 @@ class Membership:
             return False
         has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0  # they need a target to compare with
         try:
-            return bool(self.page.epochs[self._slot] != self._read_page_epoch) or has_new_topics
+            return bool(self.page.epochs[self.slot] != self._read_page_epoch) or has_new_topics
         except ValueError as error:  # the page was closed with the store
             raise ClosedError("the store was closed during the call: open it again") from error
 
@@ -208,13 +204,13 @@ class Membership:
 
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
-        epoch = self.page.epochs[self._slot]
+        epoch = self.page.epochs[self.slot]
         if self._is_unchanged(epoch):
             self._read_page_epoch, self.needs_refresh = epoch, True
             self.on_activity()
             return frozenset(self.owned), NONE
         for _ in range(MAX_ROUNDS):
-            self._read_page_epoch = self.page.epochs[self._slot]
+            self._read_page_epoch = self.page.epochs[self.slot]
             group = self._step(self._heartbeat_events)
             if self._check_topics():
                 continue
@@ -348,7 +344,7 @@ class Membership:
             loaded = self._load(snapshot)
             refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
             try:
-                stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self._slot)
+                stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.slot)
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
             found[:] = [loaded.group]
@@ -359,7 +355,7 @@ class Membership:
         self._engine.decide(decide, waits=False)
         stepped.deactivate_files(self._engine.member_files)
         if stepped.is_changed:
-            self._engine.wakeup.notify_groups([self._slot])
+            self._engine.wakeup.notify_groups([self.slot])
         self.record_deadline(found[0].next_deadline(), seen)
         return found[0]
 
@@ -372,15 +368,12 @@ class Membership:
         if self._engine.read(lambda snapshot: served_members(self._engine, snapshot, self.group_id)):
             return False
 
-        def subscribed(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, TopicState | None]]:
+        def subscribed(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, Sequence[int]]]:
             loaded = self._load(snapshot)
-            group = loaded.group
-            names = {name for member in group.members.values() for name in member.topics}
-            states = {name: loaded.topics.named(name) for name in sorted(names)}
-            return group, states
+            names = sorted({name for member in loaded.group.members.values() for name in member.topics})
+            return loaded.group, {one.name: one.log_ids for one in filter(None, map(loaded.topics.named, names))}
 
-        group, states = self._engine.read(subscribed)
-        topics = {name: state.log_ids for name, state in states.items() if state is not None}
+        group, topics = self._engine.read(subscribed)
         strategy = self.settings["partition_assignment_strategy"]
         chosen = strategy if callable(strategy) else group.assignor("cooperative-sticky")
         if isinstance(chosen, str) and chosen not in ASSIGNORS:
@@ -439,7 +432,7 @@ class Membership:
         states = [state for name in names if (state := loaded.topics.named(name)) is not None]
         existing = frozenset(log_id for state in states for log_id in state.log_ids)
         is_same = all(group.members[member_id].topics == topics for member_id, topics in matched.items())
-        targeted = frozenset().union(*group.target.values()) if group.target else NONE
+        targeted = NONE.union(*group.target.values())
         if is_same and targeted == existing:
             return None
         return TopicsChanged(existing, matched)
@@ -501,7 +494,7 @@ class Membership:
 
     def _is_current(self) -> bool:
         """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
-        return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self._slot])
+        return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self.slot])
 
     def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
@@ -530,7 +523,7 @@ class Membership:
 
         def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
-            is_current = bool(self._applied_page_epoch == self.page.epochs[self._slot])
+            is_current = bool(self._applied_page_epoch == self.page.epochs[self.slot])
             positions = self.file.confirmed() if is_current else {}  # in this order: their update comes first
             return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}
 
@@ -546,7 +539,7 @@ class Membership:
             selected.update(select(snapshot))
             if not selected:
                 return []
-            records = self._offset_records(TopicLookup(snapshot), selected, metadata)
+            records = self._offset_records(snapshot, selected, metadata or {})
             self._committed.update(selected)
             return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
@@ -564,10 +557,6 @@ class Membership:
         for log_id in offsets:
             self.seek_offsets.pop(log_id, None)
 
-    def _owner(self, topics: TopicLookup, log_id: int) -> Owner | None:
-        """Return a log's topic and partition. For this member's own logs, no other topics are loaded."""
-        return self.owned.get(log_id) or topics.owner(log_id)
-
     def _load(self, snapshot: Snapshot) -> LoadedGroup:
         return load(snapshot, self.group_id, self._engine.member_files)
 
@@ -580,8 +569,7 @@ class Membership:
                 "iterating joins again"
             )
         if foreign := sorted(offsets.keys() - owned):
-            owners = map(TopicLookup(snapshot).owner, foreign)
-            names = [f"{topic.name}-{number}" for topic, number in filter(None, owners)]
+            names = [f"{topic}-{number}" for topic, number in TopicLookup(snapshot).names(foreign)]
             description = ", ".join(names) or "a partition that its topic no longer has"
             raise FencedMemberError(
                 f"{description} of group {self.group_id!r} is not assigned to this member: nothing was committed"
@@ -591,43 +579,29 @@ class Membership:
         """Return this member's partitions according to the group's records, or None if it is not a member."""
         raw, epoch = snapshot.state(OFFSETS_LOG, self._key), snapshot.positions.catalog
         if raw is None or raw != self._cached_record or epoch != self._cached_catalog:
-            found = self._decode_assignment(raw, TopicLookup(snapshot))
-            if found is None:
+            record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
+            if not isinstance(record, ConsumerGroupCurrentMemberAssignment):
                 return None
-            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", epoch, found[1]
+            topics = TopicLookup(snapshot)
+            owned = topics.logs(record.assigned_partitions) | topics.logs(record.partitions_pending_revocation)
+            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", epoch, owned
         return self._cached_partitions
 
-    def _decode_assignment(self, raw: bytes | None, topics: TopicLookup) -> tuple[int, Partitions] | None:
-        """Return this member's recorded epoch and partitions, or None if it is not a member."""
-        record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
-        if not isinstance(record, ConsumerGroupCurrentMemberAssignment):
-            return None
-        owned = topics.logs(record.assigned_partitions) | topics.logs(record.partitions_pending_revocation)
-        return record.member_epoch, owned
-
-    def _offset_records(
-        self,
-        topics: TopicLookup,
-        offsets: Offsets,
-        metadata: Mapping[int, str] | None = None,
-    ) -> list[KeyedRecord]:
-        stamp = clock.now_ms()
+    def _offset_records(self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str]) -> list[KeyedRecord]:
+        topics, stamp = TopicLookup(snapshot), clock.now_ms()
         records: list[KeyedRecord] = []
         for log_id, offset in offsets.items():
-            owner = self._owner(topics, log_id)
+            owner = self.owned.get(log_id) or topics.owner(log_id)
             if owner is not None:
                 topic, number = owner
-                text = (metadata or {}).get(log_id, "")
-                value = self._encoder.value(offset, stamp, text, topic_id=topic.topic_id)
+                value = self._encoder.value(offset, stamp, metadata.get(log_id, ""), topic_id=topic.topic_id)
                 records.append((self._encoder.key(topic.name, number), value))
         return records
 
-    def offset_records(
-        self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str] | None = None
-    ) -> list[KeyedRecord]:
+    def offset_records(self, snapshot: Snapshot, offsets: Offsets) -> list[KeyedRecord]:
         """Return the records that commit offsets as part of another commit. Raises `FencedMemberError`."""
         self._check_ownership(snapshot, offsets)
-        return self._offset_records(TopicLookup(snapshot), offsets, metadata)
+        return self._offset_records(snapshot, offsets, {})
 
     def committed(self, topic: TopicState, number: int) -> int | None:
         """Return the group's offset for a partition, or None if it has none for this incarnation of the topic."""
@@ -667,13 +641,7 @@ class Membership:
 
         def assignments(snapshot: Snapshot) -> dict[str, list[TopicPartition]]:
             loaded = self._load(snapshot)
-            return {
-                name: sorted(
-                    TopicPartition(topic.name, number)
-                    for topic, number in filter(None, map(loaded.topics.owner, member.owned))
-                )
-                for name, member in loaded.group.members.items()
-            }
+            return {name: list(loaded.topics.names(one.owned)) for name, one in loaded.group.members.items()}
 
         return self._engine.read(assignments)
 

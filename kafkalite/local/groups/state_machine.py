@@ -66,7 +66,7 @@ from kafkalite.local.groups.events import (
 )
 
 TARGET_TIMEOUT_MS: Final = 1_000
-"""How long a member may take to answer `NeedsTarget` before another member is asked."""
+"""How long a member may take to compute a target before another member is asked."""
 
 JOIN_FIELDS: Final = tuple(one.name for one in fields(Join) if one.name != "member_id")
 """The fields that a `Join` may change."""

@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import takewhile
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from kafkalite import accelerator
@@ -157,7 +157,8 @@ class LogReader:
         self.reads_committed = True
         """Whether to skip the records of aborted and undecided transactions."""
         self._rows: list[BatchRow] = []
-        self._markers: Markers | None = None
+        self.markers: Markers | None = None
+        """The markers read ahead so far. Another reader of the log, at `markers.start` or later, can reuse them."""
         self._undecided: Envelope | None = None
         self._next_check_ms = 0
 
@@ -169,17 +170,8 @@ class LogReader:
         self.offset = offset
         self._rows = rows
         self._undecided = None
-        if self._markers is not None and offset < self._markers.start:
-            self._markers = None
-
-    @property
-    def markers(self) -> Markers | None:
-        """The markers read ahead so far. Another reader of the log, at `markers.start` or later, can reuse them."""
-        return self._markers
-
-    @markers.setter
-    def markers(self, markers: Markers | None) -> None:
-        self._markers = markers
+        if self.markers is not None and offset < self.markers.start:
+            self.markers = None
 
     @property
     def is_undecided(self) -> bool:
@@ -274,13 +266,13 @@ class LogReader:
         Return None if it is undecided, or if compaction has replaced it: its marker may be gone, and the next one
         belongs to another transaction. Raises `CorruptRecordError` if a damaged batch may have been its marker.
         """
-        if self._markers is None or self._markers.end <= envelope.base_offset:  # what lies between may be removed
-            self._markers = Markers(envelope)
+        if self.markers is None or self.markers.end <= envelope.base_offset:  # what lies between may be removed
+            self.markers = Markers(envelope)
         if not self._scan(envelope) or not self._is_current(envelope):
             return None
-        is_committed = self._markers.is_committed(envelope)
+        is_committed = self.markers.is_committed(envelope)
         if is_committed is None:
-            marker = self._markers.damage_after(envelope)
+            marker = self.markers.damage_after(envelope)
             problem = f"the outcome of their transaction is unknown: offset {marker} is damaged, and may be its marker"
             raise damaged(self._topic, self.partition, envelope.base_offset, envelope.last_offset, problem)
         return is_committed
@@ -297,7 +289,7 @@ class LogReader:
 
     def _scan(self, envelope: Envelope) -> bool:
         """Read ahead to the batch's marker, or to damage that may hide it. Return False if the log ends first."""
-        markers = self._markers
+        markers = self.markers
         assert markers is not None
 
         def read_ahead() -> bool:
@@ -432,9 +424,7 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
 
     def find(snapshot: Snapshot) -> tuple[int, int, BatchRow | None]:
         end = snapshot.high_watermark(log_id)
-        start = snapshot.log_start_offset(log_id)
-        row = snapshot.first_batch_since(log_id, timestamp_ms, end)
-        return start, end, row
+        return snapshot.log_start_offset(log_id), end, snapshot.first_batch_since(log_id, timestamp_ms, end)
 
     start, end, row = engine.read(find)
     if row is None:
@@ -465,10 +455,4 @@ def between(columns: Columns, start: int, end: int | None) -> Columns:
         return columns
     first = bisect_left(offsets, start)
     last = len(offsets) if end is None else bisect_left(offsets, end)
-    return Columns(
-        offsets[first:last],
-        columns.timestamps_ms[first:last],
-        columns.keys[first:last],
-        columns.values[first:last],
-        columns.headers[first:last],
-    )
+    return Columns._make(map(itemgetter(slice(first, last)), columns))

@@ -10,7 +10,7 @@ from typing import Final
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.codec.group_records import ShareGroupMetadata
-from kafkalite.formats.codec.internal_records import ShareSnapshot, decode, group_prefix
+from kafkalite.formats.codec.internal_records import ShareSnapshot, group_prefix
 from kafkalite.local.share_groups import retries
 from kafkalite.local.share_groups.membership import assigned_topics, set_assigned_topics
 from kafkalite.local.share_groups.state import SharePartitionKey, SharePartitionProgress, ShareState
@@ -18,6 +18,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.state_records import records_of_kind
 
 TOPIC_ID_SIZE: Final = 16
 PARTITION_SIZE: Final = 4
@@ -25,9 +26,7 @@ PARTITION_SIZE: Final = 4
 
 def share_groups(snapshot: Snapshot) -> list[str]:
     """Return the names of all share groups."""
-    found = snapshot.states(OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2))
-    records = (decode(OFFSETS_LOG, key, value) for key, value in found)
-    return [record.group_id for record in records if isinstance(record, ShareGroupMetadata)]
+    return [record.group_id for record in records_of_kind(snapshot, ShareGroupMetadata)]
 
 
 def topic_ids(snapshot: Snapshot, group_id: str) -> set[bytes]:

@@ -377,9 +377,8 @@ class LocalShareMember:
         group_id, target = self._config.group_id, self._letter_topic()
         for key, spans in step.archiving.items():
             reader = SharePartitionReader(self._engine, key, self._readers[key].source)
-            explained = sorted(
-                (one for one in exchange.acknowledgements.get(_partition(key), ()) if one.message), key=_first
-            )
+            acknowledged = exchange.acknowledgements.get(_partition(key), ())
+            explained = sorted((one for one in acknowledged if one.message), key=lambda one: one.first)
             for span in spans:
                 start, count = span.first, span.delivery_count
                 default = "it reached the delivery limit" if count >= self._config.max_delivery_count else None
@@ -391,10 +390,6 @@ class LocalShareMember:
                     letters = reader.letters(start, last, count, target, group_id, reasons)
                     self._commit(ShareStep(letters={key: letters}), exchange)
                     start = letters[-1][1] + 1
-
-
-def _first(acknowledgement: Acknowledgement) -> int:
-    return acknowledgement.first
 
 
 def _message(explained: Sequence[Acknowledgement], causes: Sequence[AcquisitionLock], offset: int) -> str | None:

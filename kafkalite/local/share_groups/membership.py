@@ -27,6 +27,7 @@ from kafkalite.formats.codec.internal_records import decode, group_prefix
 from kafkalite.storage import internal_logs
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.state_records import find_record
 from kafkalite.system.member_file import MemberFiles
 
 
@@ -37,10 +38,8 @@ def is_share_group(snapshot: Snapshot, group_id: str) -> bool:
 
 def group_epoch(snapshot: Snapshot, group_id: str) -> int:
     """Return a share group's epoch, or 0 if there is no such group."""
-    key = ShareGroupMetadata.key_of(group_id=group_id)
-    value = snapshot.state(OFFSETS_LOG, key)
-    record = None if value is None else decode(OFFSETS_LOG, key, value)
-    return record.epoch if isinstance(record, ShareGroupMetadata) else 0
+    record = find_record(snapshot, ShareGroupMetadata, group_id=group_id)
+    return 0 if record is None else record.epoch
 
 
 def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) -> list[Append]:
@@ -64,11 +63,8 @@ def assign(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) ->
 
 def assigned_topics(snapshot: Snapshot, group_id: str) -> dict[bytes, TopicPartitions]:
     """Return the topics that members of a group were assigned, by id."""
-    key = ShareGroupStatePartitionMetadata.key_of(group_id=group_id)
-    value = snapshot.state(OFFSETS_LOG, key)
-    record = None if value is None else decode(OFFSETS_LOG, key, value)
-    topics = record.initialized_topics if isinstance(record, ShareGroupStatePartitionMetadata) else ()
-    return {one.topic_id: one for one in topics}
+    record = find_record(snapshot, ShareGroupStatePartitionMetadata, group_id=group_id)
+    return {} if record is None else {one.topic_id: one for one in record.initialized_topics}
 
 
 def set_assigned_topics(snapshot: Snapshot, group_id: str, topics: Iterable[TopicPartitions]) -> list[Append]:

@@ -77,6 +77,7 @@ from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.state_records import find_record
 from kafkalite.system import clock, disk
 from kafkalite.system.wakeup import NO_LOGS, Interest
 
@@ -192,27 +193,22 @@ class _Decoded(NamedTuple):
     locks: list[AcquisitionLock]
 
 
+@dataclass(eq=False, repr=False)
 class ShareState:
-    """The share partitions of one group, seen by one owner."""
+    """The share partitions of one group, seen by one owner.
 
-    def __init__(
-        self,
-        engine: Engine,
-        group_id: str,
-        *,
-        max_delivery_count: int = MAX_DELIVERY_COUNT,
-        acquire_timeout_ms: int = 0,
-        has_dead_letter: bool = False,
-        client: Client = EMBEDDED,
-    ) -> None:
-        """Only a member needs the settings. Inspecting or resetting the group does not."""
-        self._engine = engine
-        self.group_id = group_id
+    Only a member needs the settings, which may change between steps. Inspecting or resetting the group does not.
+    """
+
+    _engine: Engine
+    group_id: str
+    max_delivery_count: int = MAX_DELIVERY_COUNT
+    acquire_timeout_ms: int = 0
+    has_dead_letter: bool = False
+    client: Client = EMBEDDED
+
+    def __post_init__(self) -> None:
         self.owner = NO_OWNER
-        self._max_delivery_count = max_delivery_count
-        self._acquire_timeout_ms = acquire_timeout_ms
-        self._has_dead_letter = has_dead_letter
-        self._client = client
         self._known_window = -1, MAX_OFFSET
         self._has_retried: set[bytes] = set()
         """The share partitions in which the last acquisition resumed a retry, so that new records have their turn."""
@@ -221,14 +217,10 @@ class ShareState:
         self.interest = NO_LOGS
         """The logs of the member's partitions."""
         self._watched: dict[int, SharePartitionKey] = {}
-        self._pending = PendingLogs(engine)
+        self._pending = PendingLogs(self._engine)
         self._retry_due_ms: dict[int, int] = {}
         """By log id, for the partitions that only wait for a retry: when it is due, in ms since the Unix epoch."""
         self._turn = 0
-
-    def set_limits(self, max_delivery_count: int, acquire_timeout_ms: int) -> None:
-        """Apply a changed group configuration to later steps."""
-        self._max_delivery_count, self._acquire_timeout_ms = max_delivery_count, acquire_timeout_ms
 
     def start(self, keys: Iterable[SharePartitionKey]) -> None:
         """Apply the group's `share_auto_offset_reset` to the share partitions that have no state yet.
@@ -243,7 +235,7 @@ class ShareState:
 
         def without_state(snapshot: Snapshot) -> list[SharePartitionKey]:
             missing = [key for key in new if snapshot.state(SHARE_LOG, key.state_key) is None]
-            if self._client.host:
+            if self.client.host:
                 return missing
             prefix = records.group_prefix(ShareSnapshot, self.group_id)
             return [key for key in missing if not snapshot.has_state(SHARE_LOG, prefix + key.topic.topic_id)]
@@ -413,7 +405,7 @@ class ShareState:
         for key in (one for one in keys if one.state_key in locked):
             locks = _locks_of(snapshot.share_locks(key.state_key))
             renewed = [
-                lock._replace(until_ms=now_ms + self._acquire_timeout_ms)
+                lock._replace(until_ms=now_ms + self.acquire_timeout_ms)
                 if lock.owner in owners and lock.until_ms > now_ms
                 else lock
                 for lock in locks
@@ -446,7 +438,7 @@ class ShareState:
         changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
         if changes and snapshot.rewrite_count(key.log_id):
             step.retries[key] = [row for row, _ in changes]
-        left, is_client = step.max_records, bool(self._client.host)
+        left, is_client = step.max_records, bool(self.client.host)
         for _, one in step.taken:
             is_alone = one.delivery_count > partition.max_shared_deliveries(is_client=is_client)
             left = 0 if is_alone else left - (one.last - one.first + 1)
@@ -494,10 +486,10 @@ class ShareState:
         """
         appends: list[Append] = []
         archiving = partition.archiving()
-        is_client, files = bool(self._client.host), self._engine.member_files
+        is_client, files = bool(self.client.host), self._engine.member_files
         if archiving and is_client and membership.has_embedded(snapshot, files, self.group_id):
             return appends
-        if not self._has_dead_letter:
+        if not self.has_dead_letter:
             spans = [(span.first, span.last) for span in archiving]
             outputs += partition.step(Archive(spans), now_ms) if spans else []
             return appends
@@ -536,13 +528,13 @@ class ShareState:
     # Loading and saving
 
     def _partition(self, start_offset: int, spans: Iterable[RecordSpan] = ()) -> SharePartition:
-        return SharePartition(self._max_delivery_count, self._acquire_timeout_ms, start_offset, list(spans))
+        return SharePartition(self.max_delivery_count, self.acquire_timeout_ms, start_offset, list(spans))
 
     def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Decoded:
         snapshot.refresh(key.topic)
         start, value = snapshot.log_start_offset(key.log_id), snapshot.state(SHARE_LOG, key.state_key)
         locks = _locks_of(snapshot.share_locks(key.state_key))
-        source, known = (start, self._max_delivery_count, value, locks), key.decoded
+        source, known = (start, self.max_delivery_count, value, locks), key.decoded
         if known is None or known.source != source:
             stored, partition = _decode(key.state_key, value), self._partition(start)
             held = [one for one in locks if one.delivery_count]
@@ -593,7 +585,7 @@ class ShareState:
         """
         appends = self.become_share_group(snapshot)
         self.owner = owner
-        membership.enter(snapshot, self._engine.member_files, self.group_id, owner, topics, self._client)
+        membership.enter(snapshot, self._engine.member_files, self.group_id, owner, topics, self.client)
         return appends
 
     def become_share_group(self, snapshot: Snapshot) -> Sequence[Append]:
@@ -620,10 +612,8 @@ class ShareState:
 
     def _has_clients(self, snapshot: Snapshot) -> bool:
         """Return whether the group has classic members, which exist only while a server runs."""
-        key = GroupMetadata.key_of(group_id=self.group_id)
-        value = snapshot.state(OFFSETS_LOG, key)
-        found = None if value is None else records.decode(OFFSETS_LOG, key, value)
-        return isinstance(found, GroupMetadata) and bool(found.members) and self._engine.is_served()
+        found = find_record(snapshot, GroupMetadata, group_id=self.group_id)
+        return found is not None and bool(found.members) and self._engine.is_served()
 
     def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
         """Set the start offsets, as if no later record had been delivered. The group must have no members."""

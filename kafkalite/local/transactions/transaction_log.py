@@ -10,6 +10,7 @@ calls that, and so does an embedded reader that waits at the transaction.
 """
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import Final
@@ -105,14 +106,12 @@ def abort_abandoned(engine: Engine) -> bool:
     deadlines = engine.read(lambda snapshot: {one.name: one.next_deadline() for one in open_transactions(snapshot)})
     names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
 
-    def expire(name: str) -> None:
-        engine.decide(
-            lambda snapshot: step(engine, snapshot, name, Expire(now_ms))[1], ABORT_TIMEOUT, priority=Priority.DRAINING
-        )
+    def expire(name: str, snapshot: Snapshot) -> list[Append]:
+        return step(engine, snapshot, name, Expire(now_ms))[1]
 
     try:
         for name in names:
-            expire(name)
+            engine.decide(partial(expire, name), ABORT_TIMEOUT, priority=Priority.DRAINING)
     except KafkaliteError:
         return False
     return bool(names)
@@ -181,14 +180,7 @@ def _record(state: TransactionalId) -> internal_logs.KeyedRecord:
         begins=[state.partitions[topic_partition] for topic_partition in topic_partitions],
         groups=list(state.offsets),
         offsets=[
-            TransactionOffset(
-                group_id=group_id,
-                topic=topic,
-                partition=number,
-                offset=one.offset,
-                leader_epoch=one.leader_epoch,
-                metadata=one.metadata,
-            )
+            TransactionOffset(group_id=group_id, topic=topic, partition=number, **one._asdict())
             for group_id, offsets in state.offsets.items()
             for (topic, number), one in offsets.items()
         ],

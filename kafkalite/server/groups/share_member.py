@@ -130,7 +130,8 @@ class ServedMember:
 
     def _configure(self) -> None:
         self._config = self._defaults | self._engine.read(group_config.overrides, self.group_id)
-        self._state.set_limits(self._config["share_delivery_count_limit"], self.lock_ms)
+        self._state.max_delivery_count = self._config["share_delivery_count_limit"]
+        self._state.acquire_timeout_ms = self.lock_ms
 
     # Membership
 

@@ -85,6 +85,7 @@ from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.repair import repair
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
+from kafkalite.storage.state_records import records_of_kind
 from kafkalite.system import clock
 
 COMMIT_BYTES: Final = 4 * MIB
@@ -509,13 +510,11 @@ class _Groups:
     def _resubscribe(self, snapshot: Snapshot, new: TopicState) -> Iterator[KeyedRecord]:
         """Yield the records by which consumer groups know the new topic, and so recognize partitions added later."""
         replaced = TopicMetadata(topic_id=new.topic_id, topic=new.name, partition_count=new.partition_count)
-        for key, value in snapshot.states(OFFSETS_LOG, ConsumerGroupPartitionMetadata.KIND.to_bytes(2)):
-            found = decode(OFFSETS_LOG, key, value)
-            if isinstance(found, ConsumerGroupPartitionMetadata):
-                kept = [one for one in found.topics if one.topic_id != self._topic.topic_id]
-                if len(kept) < len(found.topics):
-                    found.topics = [*kept, replaced]
-                    yield key, found.value()
+        for found in records_of_kind(snapshot, ConsumerGroupPartitionMetadata):
+            kept = [one for one in found.topics if one.topic_id != self._topic.topic_id]
+            if len(kept) < len(found.topics):
+                found.topics = [*kept, replaced]
+                yield found.key(), found.value()
         for key, value in snapshot.states(OFFSETS_LOG, JOINED_TOPICS_KIND.to_bytes(2)):
             if self._topic.topic_id in value:
                 yield key, value.replace(self._topic.topic_id, new.topic_id)
@@ -523,13 +522,11 @@ class _Groups:
     def _reassign(self, snapshot: Snapshot, new: TopicState) -> Iterator[KeyedRecord]:
         """Yield the records that replace the old topic among those that share groups were assigned."""
         replaced = TopicPartitions(topic_id=new.topic_id, topic=new.name, partitions=range(new.partition_count))
-        for key, value in snapshot.states(OFFSETS_LOG, ShareGroupStatePartitionMetadata.KIND.to_bytes(2)):
-            found = decode(OFFSETS_LOG, key, value)
-            if isinstance(found, ShareGroupStatePartitionMetadata):
-                kept = [one for one in found.initialized_topics if one.topic_id != self._topic.topic_id]
-                if len(kept) < len(found.initialized_topics):
-                    found.initialized_topics = [*kept, replaced]
-                    yield key, found.value()
+        for found in records_of_kind(snapshot, ShareGroupStatePartitionMetadata):
+            kept = [one for one in found.initialized_topics if one.topic_id != self._topic.topic_id]
+            if len(kept) < len(found.initialized_topics):
+                found.initialized_topics = [*kept, replaced]
+                yield found.key(), found.value()
 
 
 # Transactions, scheduled records and queries

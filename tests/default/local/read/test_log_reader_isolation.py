@@ -204,7 +204,7 @@ def test_without_transactions_nothing_is_read_ahead(engine: Engine, topic: Topic
         engine.commit(append(b"%d" % number))
     found = LogReader(engine, topic, 0, 0)
     assert len(read(found)) == 5
-    assert found._markers is None
+    assert found.markers is None
 
 
 def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode) -> None:
