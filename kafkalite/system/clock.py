@@ -77,10 +77,10 @@ def advance(seconds: float) -> Callable[[], None]:
     return undo
 
 
-def check_timeout(timeout: object, name: str = "timeout") -> None:
+def check_timeout(timeout: object) -> None:
     """Raise `ConfigError` unless a timeout is None or a number of seconds that is not negative."""
     if timeout is not None and (isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0):
-        raise ConfigError(f"{name}={timeout!r} is not valid: pass seconds, 0 or more, or None for no limit")
+        raise ConfigError(f"timeout={timeout!r} is not valid: pass seconds, 0 or more, or None for no limit")
 
 
 class Deadline:

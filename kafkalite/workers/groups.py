@@ -24,7 +24,7 @@ from kafkalite.common.scheduled import due_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
-from kafkalite.log import RepeatedLog, log
+from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.noop import never
 from kafkalite.system import clock, signals
@@ -42,7 +42,6 @@ from kafkalite.workers.share_work import TOPIC_SECONDS, ShareWork, with_current_
 from kafkalite.workers.slot import Held, Slot
 
 _log: Final = log("kafkalite.workers")
-rarely: Final = RepeatedLog(_log.name)
 MIN_LOCK_MS: Final = 2000
 """A shorter lock could expire between two rounds of the supervisor."""
 CALL_SECONDS: Final = 0.4

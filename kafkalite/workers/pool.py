@@ -29,6 +29,7 @@ import pickle
 import signal
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from multiprocessing.connection import wait
 from typing import Any, Final, Literal
@@ -139,33 +140,29 @@ def run(
         group._stop_requested = False
 
 
+@dataclass(eq=False, repr=False)
 class _Pool:
-    def __init__(
-        self,
-        group: PooledConsumerGroup | PooledShareGroup,
-        workers: int,
-        watch: Callable[[PoolStatus], object] | None,
-        watch_seconds: float,
-        until: object,
-        on_timeout: Callable[[str, int], object] | None,
-    ) -> None:
-        self._until = until
+    _group: PooledConsumerGroup | PooledShareGroup
+    _workers: int
+    _watch: Callable[[PoolStatus], object] | None
+    _watch_seconds: float
+    _until: object
+    _on_timeout: Callable[[str, int], object] | None
+
+    def __post_init__(self) -> None:
+        self._job = self._group.job
         self._until_at = 0.0
-        self._on_timeout = on_timeout
-        self._group = group
-        self._job = group.job
-        self._watch = watch
-        self._watch_seconds = watch_seconds
         self._watch_at = 0.0
         self._renew_at = 0.0
         self._started = 0
         self._is_idle = False
         descriptors.fill_standard()
         self._context = multiprocessing.get_context("spawn")
-        self._slots = [Slot(number, group.job.handling) for number in range(1, workers + 1)]
+        self._slots = [Slot(number, self._job.handling) for number in range(1, self._workers + 1)]
         self._histories: dict[int, History] = {}
         """By log id. Only the workers of a consumer group ask for them."""
-        self._suspects = Suspects(self._slots, group.interrupted(), is_remote=group.group._backend.is_remote)
+        is_remote = self._group.group._backend.is_remote
+        self._suspects = Suspects(self._slots, self._group.interrupted(), is_remote=is_remote)
         self._signals: list[int] = []
         self._is_stopping = False
         self._is_importable = False

@@ -23,39 +23,6 @@ from kafkalite.system.access import FileAccess, RequiredPermission
 
 assert sys.platform != "win32"
 
-__all__ = [
-    "OPEN_FILE_LIMIT",
-    "address_space_limit",
-    "at_fork",
-    "can_map",
-    "file_size",
-    "grant",
-    "grant_all",
-    "how_to_grant",
-    "how_to_resume",
-    "is_link",
-    "is_read_only_mount",
-    "is_running",
-    "listen",
-    "may_access",
-    "monotonic",
-    "names_in",
-    "notify",
-    "open_directory",
-    "open_file",
-    "open_file_limit",
-    "path_problem",
-    "pread",
-    "raise_open_file_limit",
-    "rename",
-    "space",
-    "stat_entry",
-    "unlink",
-    "used_bytes",
-    "user_id",
-    "user_name",
-]  # fmt: skip
-
 _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
 
