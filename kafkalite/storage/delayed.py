@@ -70,11 +70,9 @@ def first_due(snapshot: Snapshot) -> int | None:
 
 def due_queues(snapshot: Snapshot, now_ms: int, limit: int) -> list[bytes]:
     """Return queues of scheduled records that are due. Those that became due last come first."""
-    prefix, cursor = secondary.QUEUES_BY_DUE, snapshot.lmdb_transaction.cursor()
-    if not (cursor.prev() if cursor.set_range(prefix + (now_ms + 1).to_bytes(8)) else cursor.last()):
-        return []
-    keys = (bytes(key) for key, _ in islice(cursor.iterprev(), limit))
-    return [key[len(prefix) + 8 :] for key in keys if key.startswith(prefix)]
+    prefix = secondary.QUEUES_BY_DUE
+    rows = index.rows_backward(snapshot.lmdb_transaction, prefix, prefix + (now_ms + 1).to_bytes(8))
+    return [key[len(prefix) + 8 :] for key, _ in islice(rows, limit)]
 
 
 def queued(

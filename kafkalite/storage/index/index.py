@@ -608,15 +608,8 @@ def batches_at(transaction: lmdb.Transaction, log_id: int, offsets: Iterable[int
 
 def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = OFFSET_MAX) -> Iterator[BatchRow]:
     """Yield a log's batches whose last offset lies before `before`, from the last to the first."""
-    cursor = transaction.cursor()
-    found = cursor.set_range(_pack_batch_key(BATCH, log_id, before))
-    if not (cursor.prev() if found else cursor.last()):
-        return
-    prefix = LOG_KEY.pack(BATCH, log_id)
-    for key, value in _items(cursor.iterprev()):
-        if not key.startswith(prefix):
-            return
-        yield batch_row(key, value)
+    found = rows_backward(transaction, LOG_KEY.pack(BATCH, log_id), _pack_batch_key(BATCH, log_id, before))
+    return starmap(batch_row, found)
 
 
 def log_bounds(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
@@ -784,5 +777,15 @@ def rows(transaction: lmdb.Transaction, table: bytes, start: bytes = b"") -> Ite
     if cursor.set_range(start or table):
         for key, value in _items(cursor):
             if not key.startswith(table):
+                return
+            yield key, value
+
+
+def rows_backward(transaction: lmdb.Transaction, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows whose keys begin with `prefix` and are less than `end`, the last one first."""
+    cursor = transaction.cursor()
+    if cursor.prev() if cursor.set_range(end) else cursor.last():
+        for key, value in _items(cursor.iterprev()):
+            if not key.startswith(prefix):
                 return
             yield key, value

@@ -17,7 +17,7 @@ key index (any more). The cleaner deletes the rows that have only such entries (
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import islice, takewhile
+from itertools import islice
 from struct import Struct, unpack
 from types import MappingProxyType
 from typing import Final
@@ -221,15 +221,9 @@ def _rows_from(transaction: lmdb.Transaction, row: bytes, start: int) -> Iterato
 
 def _history_before(transaction: lmdb.Transaction, prefix: bytes, end: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield a key's rows in `HISTORY` that may have offsets before `end`, newest first."""
-    cursor = transaction.cursor()
-    if cursor.set_range(prefix + end.to_bytes(8)):
-        if bytes(cursor.key()).startswith(prefix):
-            yield bytes(cursor.key()), bytes(cursor.value())
-        is_found = cursor.prev()
-    else:
-        is_found = cursor.last()
-    rows = ((bytes(key), bytes(value)) for key, value in cursor.iterprev()) if is_found else ()
-    yield from takewhile(lambda one: one[0].startswith(prefix), rows)
+    key = prefix + end.to_bytes(8)
+    yield from islice(index.rows(transaction, prefix, key), 1)
+    yield from index.rows_backward(transaction, prefix, key)
 
 
 def offsets(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> Iterator[int]:
