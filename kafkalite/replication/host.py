@@ -82,10 +82,6 @@ REPORT_SECONDS: Final = 5.0
 """A waiting host logs the reason after this many seconds, and whenever the reason changes."""
 
 
-def _no_details() -> Sequence[str]:
-    return ()
-
-
 class _Published(NamedTuple):
     """The published end of a store that is to be replaced, and the era of the segment there."""
 
@@ -269,7 +265,7 @@ class Host:
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
 
-    def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]] = _no_details) -> None:
+    def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]]) -> None:
         """Return when `not_ready_reason` returns an empty string or this host stops. Log the reason while waiting."""
         report, is_reported, before = Deadline(REPORT_SECONDS), False, self._problem
         outage = Outage(f"starting host {self.name}")

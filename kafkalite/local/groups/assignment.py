@@ -108,11 +108,6 @@ class OwnedPartitions:
         reader = self.readers[log_id]
         return self._bounds_of([(reader.source.topic, reader.log.partition)])[log_id]
 
-    def lag(self, log_id: int, position: int) -> int:
-        """Return the number of offsets between this position and the end of the partition."""
-        reader = self.readers[log_id]
-        return log_reader.lag(self._engine, reader.source.topic, reader.log.partition, position, self.bounds(log_id)[1])
-
     def _bounds_of(self, owners: Iterable[Owner]) -> dict[int, tuple[int, int]]:
         """Return each partition's log start offset and visible end offset, by log id."""
         numbers: dict[TopicState, list[int]] = {}

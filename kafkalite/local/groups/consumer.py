@@ -292,7 +292,7 @@ class LocalMember:
         return self._assignment.bounds(partition)
 
     def lag(self, partition: int, position: int) -> int:
-        return self._assignment.lag(partition, position)
+        return log_reader.lag(self._engine, *self.owned[partition], position, self.bounds(partition)[1])
 
     def members(self) -> dict[str, list[TopicPartition]]:
         return self.membership.all_assignments()

@@ -257,30 +257,26 @@ class HeartbeatService:
         self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT
     ) -> set[str]:
         """Remove the members whose files have these names from their groups. Return the names that were found."""
-        groups: set[str] = set()
-        all_stepped: list[StepResult] = []
+        by_group: dict[str, StepResult] = {}
         files, page = self.engine.member_files, self.engine.wakeup.page
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            groups.clear()
-            all_stepped.clear()
+            by_group.clear()
             for group_id, members in members_of(snapshot, names).items():
                 loaded = load(snapshot, group_id, files)
-                all_stepped.append(step(loaded, list(map(event, members)), files, page, epoch_slot(group_id)))
-                groups.add(group_id)
-            records = [record for stepped in all_stepped for record in stepped.records]
+                by_group[group_id] = step(loaded, list(map(event, members)), files, page, epoch_slot(group_id))
+            records = [record for stepped in by_group.values() for record in stepped.records]
             return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
         found = self.engine.read(lambda snapshot: members_of(snapshot, names))
         if not found:
             return set()
         self.engine.decide(decide, timeout, waits=False, priority=Priority.DRAINING)
-        for stepped in all_stepped:
+        for stepped in by_group.values():
             stepped.deactivate_files(files)
-        self.engine.wakeup.notify_groups(map(epoch_slot, groups))
+        self.engine.wakeup.notify_groups(map(epoch_slot, by_group))
         for member in list(self._members):
-            if member.group_id in groups:
-                groups.discard(member.group_id)
+            if by_group.pop(member.group_id, None):  # once for each group
                 with contextlib.suppress(KafkaliteError):  # the next round retries the refresh
                     self._refresh(member)
         return {file_name(member_id) for members in found.values() for member_id in members}
