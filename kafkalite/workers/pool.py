@@ -100,6 +100,7 @@ def run(
     watch: Callable[[PoolStatus], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
     on_timeout: Callable[[str, int], object] | None = None,
+    max_crashes: int = 0,
     **options: Any,
 ) -> PoolStatus:
     """Process a group's records in worker processes, until SIGTERM, Ctrl-C or `group.stop()`.
@@ -116,6 +117,8 @@ def run(
         on_timeout: Called in a thread of this process with the job's name and the worker's pid, before the worker is
             killed for exceeding `job_timeout` or a `time_limit`. The kill waits for it for at most 2 s, and is dropped
             if the job is no longer over its limit.
+        max_crashes: After how many lost workers the handler itself fails a job, if it counts them. With five or more,
+            the jobs of a lost worker restart together the first time.
         **options: `concurrency`, `lifespan`, `backoff`, `job_timeout`, `max_jobs` and `until`, as in the group's `run`.
             `until` may also be a function that returns true to stop the pool. It is called about every 0.25 s while
             the pool is idle, and otherwise every 2 s. Each worker calls `begin()` before it imports the handler, and
@@ -135,7 +138,7 @@ def run(
     try:
         if not pooled.prepare(workers, until):
             return PoolStatus((), is_stopping=True)
-        return _Pool(pooled, workers, watch, watch_seconds, until, on_timeout).run()
+        return _Pool(pooled, workers, watch, watch_seconds, until, on_timeout, max_crashes).run()
     finally:
         group._stop_requested = False
 
@@ -148,6 +151,7 @@ class _Pool:
     _watch_seconds: float
     _until: object
     _on_timeout: Callable[[str, int], object] | None
+    _max_crashes: int
 
     def __post_init__(self) -> None:
         self._job = self._group.job
@@ -161,8 +165,8 @@ class _Pool:
         self._slots = [Slot(number, self._job.handling) for number in range(1, self._workers + 1)]
         self._histories: dict[int, History] = {}
         """By log id. Only the workers of a consumer group ask for them."""
-        is_remote = self._group.group._backend.is_remote
-        self._suspects = Suspects(self._slots, self._group.interrupted(), is_remote=is_remote)
+        interrupted, is_remote = self._group.interrupted(), self._group.group._backend.is_remote
+        self._suspects = Suspects(self._slots, interrupted, is_remote=is_remote, max_crashes=self._max_crashes)
         self._signals: list[int] = []
         self._is_stopping = False
         self._is_importable = False

@@ -6,6 +6,8 @@ supervisor for a *turn* before it repeats a record. A record that gets none is d
 - A suspect never runs in a worker with a record that is in its last attempt, nor with another suspect until it has run
   for `PROBATION_SECONDS`. After two deaths of a pool, both hold for the whole pool and the whole attempt. All other
   records run beside it.
+- If the handler allows a job more than `ALONE_KILLS` deaths, a first-time suspect waits for others like it for only
+  `PROBATION_SECONDS` in all. Otherwise fifty long jobs would take minutes to restart. It may cost each one more death.
 - After two deaths, it first waits for `BACKOFF`, and then up to `IDLE_SECONDS` for its worker, or its pool, to be idle.
 - If it was in flight when a worker died, its last attempt runs alone in its worker: otherwise a series of other records
   could use up all its attempts. It waits up to `ALONE_SECONDS` for an idle worker, and only then is one drained for it.
@@ -72,6 +74,10 @@ class _Runner(NamedTuple):
     is_last: bool
     began: float
 
+    @property
+    def is_first_time_suspect(self) -> bool:
+        return self.kills == 1 and not (self.is_last or self.may_kill_pool)
+
     def endangers(self, other: "_Runner") -> bool:
         may_share = abs(self.began - other.began) > PROBATION_SECONDS and not (self.is_last or other.is_last)
         is_beside = self.kills > 0 and self.slot is other.slot and not may_share
@@ -81,7 +87,10 @@ class _Runner(NamedTuple):
 class Suspects:
     """The supervisor's decisions. Records are known by log id and offset."""
 
-    def __init__(self, slots: list[Slot], interrupted: set[tuple[int, int]], *, is_remote: bool = False) -> None:
+    def __init__(
+        self, slots: list[Slot], interrupted: set[tuple[int, int]], *, is_remote: bool = False, max_crashes: int = 0
+    ) -> None:
+        self._has_spare_attempts = max_crashes > ALONE_KILLS
         self._slots = slots
         self._is_remote = is_remote
         self._interrupted = interrupted
@@ -111,6 +120,8 @@ class Suspects:
             return Turn()
         waited = now - self._waiting_since.setdefault(key, now)
         others = (one for one in self._running.values() if one.kills or one.may_kill_pool or waited < YIELD_SECONDS)
+        if self._has_spare_attempts and new.is_first_time_suspect and waited > PROBATION_SECONDS:
+            others = (one for one in others if not one.is_first_time_suspect)
         must_wait = any(new.endangers(one) or one.endangers(new) for one in others)
         if kills > 1 or new.may_kill_pool or is_alone:
             is_busy = any(map(Slot.held, self._slots if new.may_kill_pool else [slot]))

@@ -58,9 +58,8 @@ def run(alias: str = "default", timeout: Any = None, *, queues: Any = (), begin:
         raise ConfigError(f"{name} has no queue {min(unknown)!r}: its QUEUES are {sorted(backend.queues)}")
     db.connections.close_all()  # a system check may have opened one
     start = partial(_start, alias, connection, timeout, begin or configure_logging)
-    return pool.run(
-        connection.open(), start, queues or known, begin=partial(startup.begin, startup.script()), **options
-    )
+    set_up, max_crashes = partial(startup.begin, startup.script()), backend._limits.max_lost_workers
+    return pool.run(connection.open(), start, queues or known, begin=set_up, max_crashes=max_crashes, **options)
 
 
 def configure_logging(verbosity: int = 1) -> None:

@@ -94,3 +94,17 @@ def test_a_long_suspect_excludes_only_last_attempts(busy: list[Slot], manual_clo
     assert [suspects.turn(busy[0], one).delay > 0 for one in (long, second)] == [False, True]
     manual_clock.advance(ALONE_SECONDS + 1)
     assert [suspects.turn(busy[0], one).delay > 0 for one in (second, third)] == [is_last, True]
+
+
+@pytest.mark.parametrize(("max_crashes", "kills", "started"), [(5, 1, 50), (4, 1, 2), (0, 1, 2), (5, 2, 1)])
+def test_long_jobs_with_attempts_to_spare_restart_together_after_one_crash(
+    busy: list[Slot], manual_clock: ManualClock, max_crashes: int, kills: int, started: int
+) -> None:
+    suspects = Suspects(busy, set(), max_crashes=max_crashes)
+    waiting = [TurnRequest(1, offset, is_last=False) for offset in range(50)]
+    for one in waiting * kills:
+        suspects.count_kill(one[:2])
+    for _ in range(2):
+        waiting = [one for one in waiting if suspects.turn(busy[0], one).delay]
+        manual_clock.advance(IDLE_SECONDS + 1)
+    assert 50 - len(waiting) == started
