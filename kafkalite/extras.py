@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable
+from threading import current_thread, main_thread
 from typing import Final
 
 from kafkalite.errors import UnsupportedError
@@ -56,7 +57,7 @@ class Extra:
         )
         if isinstance(failure, ImportError):
             failure.name = cause.name
-        if self._extra == "wire":  # a client of the server gets only an error code
+        if self._extra == "wire" and current_thread() is not main_thread():  # the server's client gets only a code
             rarely.error("%s", failure)
         raise failure from error
 

@@ -714,6 +714,18 @@ def engine_of(store: Store, operation: str = "this operation") -> Engine:
     return local_engine(store._backend, operation)
 
 
+@contextlib.contextmanager
+def refusing_writes(store: Store, reason: str) -> Iterator[None]:
+    """Make a handle and its topics read-only for a `with` block. `reason` starts the error's message."""
+    handle = store._handle
+    before = handle.read_only, handle.engine
+    handle.read_only, handle.engine = reason, None
+    try:
+        yield
+    finally:
+        handle.read_only, handle.engine = before
+
+
 def remote_access_of(store: Store) -> RemoteAccess | None:
     """Return the users and ACLs of a server; None for a local store. Raises `UnsupportedError` for Apache Kafka."""
     return store._backend.admin.remote_access()

@@ -821,7 +821,8 @@ def _current(backend: Backend, state: TopicState) -> TopicState:
 def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     """Return the encoder of a topic of this store. Raises `ConfigError` for anything else."""
     if not isinstance(topic, Topic) or topic._backend.identity is not backend.identity:
-        raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
+        hint = "so open it again (also inside `Tasks.testing()`)" if isinstance(topic, Topic) else "or the name of one"
+        raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, {hint}")
     return topic._encoder
 
 

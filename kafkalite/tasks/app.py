@@ -9,7 +9,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta
 from functools import cache, partial
 from importlib import import_module
@@ -30,6 +30,7 @@ from typing import (
 )
 
 from kafkalite import Backoff, Store, Transaction, aio
+from kafkalite.api.store import refusing_writes
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import ConfigError, KafkaTimeoutError, TaskFailedError, TaskNotFoundError
 from kafkalite.log import log_text
@@ -312,6 +313,7 @@ class Tasks:
         return pool.run(
             self.task_store, start, queues or known, schedules=self._schedules, burst=burst, workers=workers,
             concurrency=concurrency, max_jobs=max_jobs, reload=reload, begin=begin,
+            max_crashes=self._limits.max_lost_workers,
         )  # fmt: skip
 
     def _import_path(self, first: list[str]) -> tuple[str, str]:
@@ -325,14 +327,18 @@ class Tasks:
     def testing(self) -> Iterator[Self]:
         """Use a new, temporary store for a `with` block, so that a test leaves nothing in the real one.
 
+        Topics that were opened before the block belong to the real store, and raise `StorePermissionError` on a write.
+
         Yields:
             This object. Call `run_due` to run the tasks that the test has enqueued.
         """
         real = self._connection
+        reason = f"{real.location} is the real store: inside testing(), open the topic again with app.store.topic()"
         self._connection = Connection(":memory:", None, real.prefix, real.result_ttl)
         self._connection.is_pinned = True
         try:
-            yield self
+            with refusing_writes(real.open().store, reason) if real.is_open else nullcontext():
+                yield self
         finally:
             temporary, self._connection = self._connection, real
             temporary.close()
@@ -344,7 +350,8 @@ class Tasks:
         nothing.
 
         Args:
-            skip_delays: Also run the tasks that are now waiting for `run_after` or for a retry.
+            skip_delays: Also run the tasks that are now waiting for `run_after` or for a retry. Later retries
+                need another call.
 
         Returns:
             The number of attempts.

@@ -426,6 +426,11 @@ class Connection:
         """This process's threads for asyncio. In the loop's executor, an outage would also block name lookups."""
         return self._threads[os.getpid()]
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the store has been opened."""
+        return bool(self._opened)
+
     def __reduce__(self) -> tuple[Any, ...]:
         location = str(self.open().store.path) if self.location == ":memory:" else self.location
         return Connection, (location, self.config, self.prefix, self.result_ttl)

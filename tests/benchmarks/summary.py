@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from xml.sax.saxutils import escape
 
-from tests.benchmarks import events, jobs, report, server
+from tests.benchmarks import jobs, report, server
 from tests.benchmarks.experiments import PROJECT
 
 PAGE: Final = PROJECT / "docs" / "benchmarks.md"
@@ -30,15 +30,15 @@ class Panel(NamedTuple):
 
 
 LOGS: Final = ("SQLite", "Redis Streams")
-QUEUES: Final = ("huey on SQLite", "Celery on Redis")
+HUEY: Final = ("huey on SQLite",)
 PANELS: Final = (
     Panel("Append one record, flushed", "µs", report.BEGIN, "append one record, flushed", LOGS),
     Panel("Append one record, unflushed", "µs", report.BEGIN, "append one record, unflushed", LOGS),
     Panel("Append from 4 processes, flushed", "records/s", report.BEGIN, "4 processes append", LOGS),
-    Panel("Read one key, per event", "µs", events.MARK, "one key's events, after merging", ("SQLite",)),
-    Panel("Enqueue one job at a time, flushed", "jobs/s", jobs.MARK, "flushed: enqueue", QUEUES),
-    Panel("Drain a backlog with 2 workers", "jobs/s", jobs.MARK, "flushed: drain", QUEUES),
-    Panel("From enqueue to start", "ms", jobs.MARK, "flushed: enqueue to start, median", QUEUES),
+    Panel("Enqueue a task with a result, flushed", "tasks/s", jobs.TASKS_MARK, "flushed: enqueue", HUEY),
+    Panel("Run such tasks in 2 workers", "tasks/s", jobs.TASKS_MARK, "flushed: drain", HUEY),
+    Panel("From enqueue to start, when idle", "ms", jobs.TASKS_MARK, "flushed: enqueue to start, median", HUEY),
+    Panel("Run jobs without results in 2 workers", "jobs/s", jobs.MARK, "flushed: drain", (*HUEY, "Celery on Redis")),
     Panel("Send one record to a broker, flushed", "µs", server.MARK, "flushed: one record ack", ("Apache Kafka",)),
 )
 

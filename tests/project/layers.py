@@ -266,6 +266,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("aio.store", "storage"): "the reports of those methods",
     ("api.transaction", "storage.journal.frame"): "counts a frame's overhead toward `max_commit_bytes`",
     ("tasks", "system.clock"): "due times follow the store's clock, which tests replace",
+    ("tasks.app", "api.store"): "a test must not write to the real store",
     ("console.tasks", "tasks.task_store"): "shows tasks without their application",
     ("contrib.django", "tasks"): "takes the place of `tasks.app`, on the same runner and pool",
     ("tasks.runner", "system.descriptors"): "its event loop has descriptors",

@@ -14,7 +14,13 @@ from uuid import UUID, uuid4
 import pydantic
 import pytest
 
-from kafkalite.errors import ConfigError, KafkaTimeoutError, RecordTooLargeError, SerializationError
+from kafkalite.errors import (
+    ConfigError,
+    KafkaTimeoutError,
+    RecordTooLargeError,
+    SerializationError,
+    StorePermissionError,
+)
 from kafkalite.tasks import TaskContext, TaskFailedError, TaskNotFoundError, Tasks
 from tests.default.tasks.kit import declare, errors_of, redeployed
 
@@ -132,6 +138,18 @@ def test_a_test_leaves_nothing_in_the_real_store(tmp_path: Path) -> None:
             assert (app.run_due(skip_delays=True), later.get()) == (1, 7)
             task.enqueue()
     assert not list(tmp_path.glob("real*"))
+
+
+def test_a_test_cannot_write_through_a_topic_of_the_real_store(app: Tasks) -> None:
+    events = app.store.topic("events", value=int)
+    awaited = asyncio.run(app.astore.topic("events", value=int))
+    with app.testing():
+        for write in lambda: events.append(1), lambda: events.append_many([1]), lambda: asyncio.run(awaited.append(1)):
+            with pytest.raises(StorePermissionError, match=r"inside testing\(\), open the topic again"):
+                write()
+        with app.store.transaction() as tx, pytest.raises(ConfigError, match="testing"):
+            tx.send(events, 1)
+    assert events.append(2).offset == 0
 
 
 class Patch(pydantic.BaseModel):
