@@ -6,8 +6,7 @@
 On Windows, write `py` for `python3`.
 """
 
-from __future__ import annotations  # an old Python must get as far as the version check
-
+import hashlib
 import importlib.util
 import os
 import shlex
@@ -33,10 +32,10 @@ COMPILER_ADVICE = {
 }.get(sys.platform, f"install gcc and Python's headers (Debian, Ubuntu: `sudo apt install gcc {VERSIONED}-dev`)")
 
 
-def run_module(*arguments: str) -> int:
+def run_module(*arguments: str, cwd: Path = ROOT) -> int:
     """Print and run `python -m ARGUMENTS` in the environment, and return its exit status."""
     print(f"\n$ {PYTHON.relative_to(ROOT)} -m {shlex.join(arguments)}", flush=True)
-    return subprocess.call([PYTHON, "-m", *arguments], cwd=ROOT)
+    return subprocess.call([PYTHON, "-m", *arguments], cwd=cwd)
 
 
 def can_run(code: str) -> bool:
@@ -71,7 +70,11 @@ def create_environment() -> None:
 
 def install(extras: str) -> None:
     """Install the checkout and its extras with uv, which is faster, or else with pip, which knows its mirrors."""
-    project = ("-e", f".[{extras}]")
+    sources = [ROOT / "pyproject.toml", *sorted(ROOT.glob("kafkalite/accelerator/*.[ch]"))]
+    digest = hashlib.sha256(b"".join([os.fsencode(ROOT), *map(Path.read_bytes, sources)])).hexdigest()
+    stamp, project = VENV / f"installed-{extras}", ("-e", f".[{extras}]")
+    if stamp.exists() and stamp.read_text() == digest:  # so a second run needs no network
+        return
     if not can_run("import pip"):  # as in an environment from `uv venv`
         run_module("ensurepip")
     has_uv = can_run("import uv") or run_module("pip", "install", "--quiet", "uv") == 0
@@ -81,6 +84,7 @@ def install(extras: str) -> None:
             "The installation failed. If a download failed, check the network and proxy settings. "
             f"If a package could not be built, {COMPILER_ADVICE}."
         )
+    stamp.write_text(digest)
     if not can_run("import kafkalite.accelerator._c"):
         print(
             "\nThe optional C module was not built. Everything works without it, but single calls are slower.\n"
@@ -88,7 +92,7 @@ def install(extras: str) -> None:
         )
 
 
-def main(arguments: list[str]) -> int:
+def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets as far as the version check
     """Run a command, and return the exit status."""
     if not arguments or arguments[0] not in COMMANDS:
         print(__doc__, end="")
@@ -103,7 +107,7 @@ def main(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         return 130
     signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C also reaches the command, which needs time to clean up
-    return run_module(*module, *arguments[1:])
+    return run_module(*module, *arguments[1:], cwd=Path.cwd() if arguments[0] == "demo" else ROOT)
 
 
 if __name__ == "__main__":

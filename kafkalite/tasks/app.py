@@ -136,6 +136,7 @@ class Tasks:
         queues: Queues that `Task.using` may name, in addition to "default" and those of the decorators.
         result_ttl: How long a finished task is kept. Unfinished tasks never expire.
         max_lost_workers: A task fails once this many workers have died while they ran it, 1 to 100.
+            With `concurrency`, a crash counts against all tasks of its worker, so allow more than one.
         max_blocked_time: A task fails once workers have been unable to run it for this long, because they do not know
             its name or cannot decode its arguments.
 
@@ -327,7 +328,8 @@ class Tasks:
     def testing(self) -> Iterator[Self]:
         """Use a new, temporary store for a `with` block, so that a test leaves nothing in the real one.
 
-        Topics that were opened before the block belong to the real store, and raise `StorePermissionError` on a write.
+        Topics that were opened before the block belong to the real store, so `append` and new transactions refuse
+        them. A producer that is already open, and other connections to that store, still write to it.
 
         Yields:
             This object. Call `run_due` to run the tasks that the test has enqueued.

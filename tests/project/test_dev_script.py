@@ -60,6 +60,12 @@ def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) ->
     assert "The optional C module was not built" in done.stdout
     assert "Done in" in done.stdout
 
+    elsewhere = f"import os; os.chdir({str(checkout.parent)!r})"
+    again = dev(checkout, "demo", "--limit", "9", "--store", "my.klite", before=elsewhere, UV_OFFLINE="1")
+    assert again.returncode == 0, again.stderr
+    assert "install" not in again.stdout
+    assert (checkout.parent / "my.klite").exists()
+
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:
     modules = [f"tests/default/storage/test_{name}.py" for name in ("commit", "flush", "recovery")]

@@ -49,7 +49,7 @@ export function showDeadLetters(container, route, topic, onDeadLetter) {
       loaded = result;
       drawTools();
       onDeadLetter();
-      patch(footnote, result.limit && `Only the oldest ${count(result.limit)} are listed and searched. `, "Letters that were resent remain in the tab Records.");
+      patch(footnote, result.limit && `Only the oldest ${count(result.limit)} are listed and searched. `, "Open a letter to see its traceback. Letters that were resent remain in the tab Records.");
     },
   })), footnote));
 }
